@@ -36,13 +36,14 @@ const SNAPSHOT: Shape = Shape(&[(5, MEMBERSHIP)]);
 
 /// The shape of the leader's response to a delegated operator request. Every nested list counts towards the field
 /// limit. Lists occur in the status (members, routes, last move, problems), and in the transfer, orders, findings,
-/// revocation list and members responses.
+/// revocation list, timeline and members responses.
 const ANSWER: Shape = Shape(&[
     (1, Shape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
     (2, Shape(&[(1, FLAT)])),
     (4, Shape(&[(4, FLAT)])),
     (20, Shape(&[(3, FLAT)])),
     (22, FLAT),
+    (24, FLAT),
     (40, Shape(&[(1, MEMBER), (4, FLAT)])),
 ]);
 const MEMBER: Shape = Shape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);

@@ -85,3 +85,6 @@ impl proto::Failure {
         FailureKind::of(&self.kind)
     }
 }
+
+/// The key of the gRPC metadata in which vipctl names the login that has run it.
+pub const LOGIN_KEY: &str = "vipctl-login";

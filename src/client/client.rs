@@ -14,13 +14,14 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response};
+use tonic::{Code, Request, Response};
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_api::proto::{
     Connection, DiagnoseRequest, Diagnosis, HaproxyFiles, HaproxyFilesRequest, History, HistoryRequest,
     IamPolicies, IamPoliciesRequest, Members, MembersRequest, OrderRequest, StandingOrders, Status,
     StatusRequest, TransferLeaderRequest, TransferLeaderResponse,
 };
+use vipd_api::words::LOGIN_KEY;
 use vipd_cli::error::{Error, Kind};
 use vipd_runtime::causes;
 use vipd_runtime::dns::{self, Unresolved};
@@ -165,6 +166,16 @@ impl Client {
     }
 }
 
+/// Names the person behind a change, for `vipctl history`.
+fn with_login<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let login = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
+    if let Some(login) = login.ok().and_then(|login| login.parse().ok()) {
+        request.metadata_mut().insert(LOGIN_KEY, login);
+    }
+    request
+}
+
 impl Session {
     /// Whether the member reported a quorum when vipctl connected to it.
     pub fn has_majority(&self) -> bool {
@@ -224,7 +235,7 @@ impl Session {
         deadline: Instant,
     ) -> Result<TransferLeaderResponse, Error> {
         let dry_run = request.dry_run;
-        let call = self.admin.transfer_leader(request);
+        let call = self.admin.transfer_leader(with_login(request));
         answer(deadline, call).await.map_err(|none| {
             if dry_run { none.of_a_question(&self.endpoint) } else { none.of_a_change(&self.endpoint) }
         })
@@ -232,7 +243,7 @@ impl Session {
 
     /// Sends an order, such as drain or pause. The request is never retried, on this member or any other.
     pub async fn order(&mut self, request: OrderRequest, deadline: Instant) -> Result<StandingOrders, Error> {
-        let call = self.admin.order(request);
+        let call = self.admin.order(with_login(request));
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
 
@@ -248,7 +259,7 @@ impl Session {
         request: MembersRequest,
         deadline: Instant,
     ) -> Result<Members, Error> {
-        let call = self.admin.change_members(request);
+        let call = self.admin.change_members(with_login(request));
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
 }

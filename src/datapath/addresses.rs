@@ -69,10 +69,14 @@ impl Addresses {
     }
 
     /// Removes `vip` from `interface`, which may differ from the configured interface. Returns whether the address was
-    /// there. Its connections are reset first.
-    pub async fn remove_from(interface: &str, vip: Vip) -> Result<bool, NetError> {
+    /// there. Its connections are reset first, and `on_reset` gets their number.
+    pub async fn remove_from(
+        interface: &str,
+        vip: Vip,
+        on_reset: impl FnOnce(usize) + Send + 'static,
+    ) -> Result<bool, NetError> {
         if is_on(interface, vip).await {
-            close_connections(vip).await;
+            close_connections(vip, on_reset).await;
         }
         remove_entries(interface, vip).await
     }
@@ -215,8 +219,8 @@ impl Interface for Addresses {
 
     /// Resets the address's connections, and then removes it regardless of its prefix length, even if the interface was
     /// renamed. Makes a single attempt, with a one-second timeout.
-    async fn remove(&self, vip: Vip) -> Result<(), NetError> {
-        close_connections(vip).await;
+    async fn remove(&self, vip: Vip, on_reset: impl FnOnce(usize) + Send + 'static) -> Result<(), NetError> {
+        close_connections(vip, on_reset).await;
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {
                 return Ok(());
@@ -234,8 +238,12 @@ impl Interface for Addresses {
 
 /// Resets every connection of `vip`, whichever program has it. Without the address the kernel could send no reset, and a
 /// client that waits in silence would wait for hours. A failure does not stop the removal.
-async fn close_connections(vip: Vip) {
-    let close = tokio::task::spawn_blocking(move || sockets::list(&[vip]).and_then(sockets::close));
+async fn close_connections(vip: Vip, on_reset: impl FnOnce(usize) + Send + 'static) {
+    let close = tokio::task::spawn_blocking(move || {
+        let sockets = sockets::list(&[vip])?;
+        on_reset(sockets.len());
+        sockets::close(sockets)
+    });
     let why = match tokio::time::timeout(CLOSE_WAIT, close).await {
         Ok(Ok(Ok(()))) => return,
         Ok(Ok(Err(error))) => error.to_string(),

@@ -47,6 +47,10 @@ pub trait Interface: Clone + Send + Sync + 'static {
     /// normal lifetime.
     fn limit(&self, vip: Vip, lifetime: Duration) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Removes the address. Ok if it does not exist.
-    fn remove(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
+    /// Resets the address's connections, and removes it. Ok if it does not exist. `on_reset` gets the number of connections.
+    fn remove(
+        &self,
+        vip: Vip,
+        on_reset: impl FnOnce(usize) + Send + 'static,
+    ) -> impl Future<Output = Result<(), NetError>> + Send;
 }

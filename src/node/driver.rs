@@ -13,6 +13,7 @@
 //! keeps the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
 
 mod choices;
+mod clients;
 mod failures;
 pub mod gauges;
 mod held_moves;
@@ -22,6 +23,7 @@ mod log;
 mod parts;
 mod publish;
 mod reports;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +32,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use strum::VariantArray as _;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use self::choices::Choices;
 use self::failures::Failures;
@@ -40,6 +42,7 @@ use self::inputs::Update;
 use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use self::parts::Parts;
+use self::requests::Requests;
 use crate::metrics::Metrics;
 use crate::report::Received;
 use crate::rpc::admin_handler::Query;
@@ -47,14 +50,15 @@ use crate::rpc::http::Readiness;
 use crate::rpc::status::LastExit;
 use crate::rpc::status::{LocalHost, View};
 use crate::systemd::Pulse;
+use crate::timeline::{OutageWatch, Timeline};
 use vipd_api::proto;
 use vipd_cloud::Cloud;
 use vipd_config::{Config, InForce};
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{
-    Answer, Change, Effect, Engine, Event, Exit, Gate, Now, Permit, ProbePlan, Refusal, RelayPlan, Request,
-    RequestId, Settings, Stop, Tunable,
+    Change, Effect, Engine, Event, Exit, Gate, Now, Permit, ProbePlan, RelayPlan, RelayView, Request,
+    Settings, Stop, Tunable,
 };
 use vipd_engine::ledger::cause;
 use vipd_model::mutant::{self, Mutant};
@@ -86,6 +90,7 @@ pub struct Adapters<C, N> {
     pub cloud: Arc<C>,
     pub addresses: N,
     pub metrics: Metrics,
+    pub timeline: Timeline,
     /// `None` without TLS.
     pub credentials: Option<Arc<Credentials>>,
     /// Feeds the watchdog.
@@ -110,9 +115,7 @@ pub struct Adapters<C, N> {
 pub struct Driver<C, N> {
     adapters: Adapters<C, N>,
     engine: Engine,
-    /// The reply channels of pending operator requests.
-    waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Refusal>>>,
-    next_request: u64,
+    requests: Requests,
     /// Each member's last report, as it arrived and as the engine got it.
     last_reports: BTreeMap<Name, Received>,
     heard: Heard,
@@ -135,6 +138,11 @@ pub struct Driver<C, N> {
     choices: Choices,
     /// The verdict about the clients, since this member has become the owner.
     verdict: ChangeLog<&'static str>,
+    outages: OutageWatch,
+    /// When the clients have to be judged again.
+    clients_due: vipd_model::Time,
+    /// The last value of [`RelayView::reset_total`].
+    reset_total: usize,
     without_majority: Lasting,
     /// The members that do not answer, by name.
     silent: BTreeMap<Name, Lasting>,
@@ -213,8 +221,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         Self {
             adapters,
             engine,
-            waiting: BTreeMap::new(),
-            next_request: 0,
+            requests: Requests::default(),
             last_reports: BTreeMap::new(),
             heard: Heard::new(),
             exits: BTreeMap::new(),
@@ -230,6 +237,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             parts: Parts::default(),
             choices: Choices::default(),
             verdict: ChangeLog::default(),
+            outages: OutageWatch::default(),
+            clients_due: clock::now(),
+            reset_total: 0,
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
             failures: Failures::default(),
@@ -298,6 +308,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
             self.show();
         }
+        self.watch_clients(now);
         self.log_state();
     }
 
@@ -347,7 +358,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Update::Present(present) => Event::Addresses(present),
             Update::Interface(is_there) => self.interface(is_there),
             Update::Config(newer) => self.configured(newer),
-            Update::Relay(view) => Event::Relay(view),
+            Update::Relay(view) => self.relay(view),
             Update::Health(checkup) => {
                 self.log_health(&checkup.health);
                 self.log_busy(&checkup);
@@ -367,6 +378,18 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let name = &self.adapters.config.config.vip.interface;
         let gone = || format!("its interface {name} is gone or renamed: ip link lists those that are there");
         Event::InterfaceGone((!is_there).then(gone))
+    }
+
+    fn relay(&mut self, view: RelayView) -> Event {
+        let before = std::mem::replace(&mut self.reset_total, view.reset_total);
+        if view.reset_total > before {
+            self.on_reset()(view.reset_total - before);
+        }
+        Event::Relay(view)
+    }
+
+    fn on_reset(&self) -> impl FnOnce(usize) + Send + use<C, N> {
+        self.adapters.timeline.on_reset(self.engine.why_connections_end())
     }
 
     fn configured(&mut self, newer: InForce) -> Event {
@@ -427,7 +450,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.change_address(vip, move |net| async move { net.restore(vip).await })
             }
             Effect::RemoveAddress(vip) => {
-                self.change_address(vip, move |net| async move { net.remove(vip).await })
+                let on_reset = self.on_reset();
+                self.change_address(vip, move |net| async move { net.remove(vip, on_reset).await })
             }
             Effect::RenewAddress(vip) => self.renew_address(vip),
             Effect::LimitAddress(vip, lifetime) => {
@@ -452,7 +476,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Effect::HoldElections(holds) => self.adapters.consensus.hold_elections(holds),
             Effect::Change(change) => self.change(change),
-            Effect::Answer(id, answer) => self.answer(id, answer),
+            Effect::Answer(id, answer) => self.requests.answer(id, answer, &self.adapters.timeline),
             Effect::Report(notice) => self.report(notice),
             Effect::Exit(exit) => self.exit = Some(exit),
         }
@@ -569,13 +593,16 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 None
             }
             Query::History(limit, reply) => {
-                let _ = reply.send(self.view().history(limit));
+                let _ = reply.send(self.view().history(limit, &self.adapters.timeline));
                 None
             }
-            Query::Request { what, while_paused, is_forced, wait, reply } => {
-                let id = RequestId(self.next_request);
-                self.next_request += 1;
-                self.waiting.insert(id, reply);
+            Query::Timeline(theirs, reply) => {
+                self.adapters.timeline.merge(theirs);
+                let _ = reply.send(self.adapters.timeline.message());
+                None
+            }
+            Query::Request { operator, what, while_paused, is_forced, wait, reply } => {
+                let id = self.requests.add(operator, &what, is_forced, reply);
                 Some(Event::Requested(Request {
                     id,
                     what,
@@ -584,12 +611,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     deadline: clock::now() + wait,
                 }))
             }
-        }
-    }
-
-    fn answer(&mut self, id: RequestId, answer: Result<Answer, Refusal>) {
-        if let Some(reply) = self.waiting.remove(&id) {
-            let _ = reply.send(answer);
         }
     }
 

@@ -14,3 +14,4 @@ pub mod report;
 pub mod revocations;
 pub mod rpc;
 pub mod systemd;
+pub mod timeline;

@@ -45,6 +45,7 @@ mod haproxy_busy;
 mod haproxy_cfg;
 mod health_checks;
 mod health_endpoints;
+mod history;
 mod host_pause;
 mod init;
 mod interrupted_changes;

@@ -82,7 +82,7 @@ impl Fake {
             members: Answer::Is(Members { members: steady().members, ..Members::default() }),
             changes: vec![],
             orders: vec![],
-            history: Answer::Is(History { moves: vec![switchover, failover()] }),
+            history: Answer::Is(History { moves: vec![switchover, failover()], ..History::default() }),
             diagnosis: Diagnosis { cluster: "edge".into(), findings: vec![], set_up_by_init: false },
             policies: IamPolicies { instance: "{}".into(), routes: None },
             transfers: vec![],

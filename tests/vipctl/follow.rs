@@ -62,7 +62,8 @@ fn a_move(epoch: u64, to: &str) -> Move {
 fn set_owner(fake: &Fake, epoch: u64, owner: &str, moves: &[Move]) {
     fake.script(|s| {
         s.local = Status { epoch, owner: Some(owner.into()), ..steady() };
-        s.history = Answer::Is(History { moves: moves.iter().rev().cloned().collect() });
+        s.history =
+            Answer::Is(History { moves: moves.iter().rev().cloned().collect(), ..History::default() });
     });
 }
 

@@ -377,6 +377,60 @@ async fn history_newest_first_with_a_waterfall_each() {
 }
 
 #[tokio::test]
+async fn history_puts_other_entries_between_the_moves() {
+    use vipd_api::proto::{OperatorRequest, Outage, OutageCause, Reset};
+    let fake = Fake::new();
+    let at = |time: &str| format!("2026-11-22T{time}.000Z");
+    let cause = |time, cause: &str, has_majority| OutageCause {
+        at: at(time),
+        cause: cause.into(),
+        seen_by: "az-c".into(),
+        has_majority,
+    };
+    fake.script(|s| {
+        let Answer::Is(history) = &mut s.history else { panic!("a history") };
+        history.moves.truncate(1);
+        history.outages = vec![Outage {
+            at: at("09:59:00"),
+            until: Some(at("10:01:20")),
+            total_ms: Some(140_000),
+            verdict: "not-served".into(),
+            causes: vec![
+                cause("09:59:00", "az-b is silent", false),
+                cause("10:00:00", "EC2\x1b[2J refuses", true),
+            ],
+        }];
+        let reason = "the limit has passed".into();
+        history.resets = vec![Reset { at: at("10:10:00"), member: "az-b".into(), connections: 10, reason }];
+        history.requests = vec![OperatorRequest {
+            at: at("09:59:59"),
+            operator: "alice (uid 0)".into(),
+            command: "drain az-b".into(),
+        }];
+        (history.known_since, history.entries_left_out) = (Some(at("08:00:00")), 2);
+    });
+    let endpoint = fake.on_tcp().await;
+    let output = vipctl(&[&endpoint], &["history"]).await;
+    let lines: Vec<&str> = text(&output.stdout).lines().skip(3).collect();
+    let expected = [
+        "2026-11-22T10:10:00.000Z  reset       -     -        -        -  10 connections reset on az-b: the limit has passed",
+        "2026-11-22T10:00:00.000Z  switchover  az-b  az-a     8    63 ms  asked for",
+        "2026-11-22T09:59:59.000Z  request     -     -        -        -  drain az-b, by alice (uid 0)",
+        "2026-11-22T09:59:00.000Z  outage      -     -        -  140.0 s  until 2026-11-22T10:01:20.000Z: az-b is silent \
+         (seen by az-c, without a majority) (more below)",
+        "older entries left out: 2; vipctl history -n 0 shows all",
+        "outages, resets and requests are known since 2026-11-22T08:00:00.000Z",
+    ];
+    assert_eq!(lines[..6], expected);
+    assert!(lines[9].ends_with(" refuses") && !lines[9].contains('\x1b'), "{lines:?}");
+
+    let moves = json(&vipctl(&[&endpoint], &["history", "-o", "json"]).await);
+    let timeline = json(&vipctl(&[&endpoint], &["history", "-o", "json", "--timeline"]).await);
+    assert_eq!((moves.as_array().unwrap().len(), &timeline["moves"]), (1, &moves));
+    assert_eq!(timeline["outages"][0]["total_ms"], 140_000);
+}
+
+#[tokio::test]
 async fn a_history_of_one_that_is_cut_off_says_so() {
     let fake = Fake::new();
     fake.script(|s| s.local = no_quorum());

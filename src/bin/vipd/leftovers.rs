@@ -10,12 +10,13 @@ use std::path::PathBuf;
 use vipd_config::{Config, file};
 use vipd_datapath::Addresses;
 use vipd_model::Vip;
+use vipd_node::timeline::Timeline;
 
 const FILE: &str = "addresses";
 
 /// Removes the addresses that are listed in `FILE` but no longer configured, and updates `FILE`. If only
 /// `vip.interface` has changed, an address moves there. A failure does not stop vipd.
-pub async fn remove(config: &Config, addresses: &Addresses) {
+pub async fn remove(config: &Config, addresses: &Addresses, timeline: &Timeline) {
     let path = config.data_dir.join(FILE);
     let before = tokio::fs::read_to_string(&path).await.unwrap_or_default();
     let mut managed: Vec<(Vip, &str)> =
@@ -25,7 +26,8 @@ pub async fn remove(config: &Config, addresses: &Addresses) {
         let removed = if config.vip.addresses.contains(&vip) {
             addresses.take_from(interface, vip).await
         } else {
-            Addresses::remove_from(interface, vip).await
+            let on_reset = timeline.on_reset(format!("{vip} has left the configuration"));
+            Addresses::remove_from(interface, vip, on_reset).await
         };
         match removed {
             Ok(true) => tracing::info!(%vip, interface, "address removed: it has left the configuration"),

@@ -33,6 +33,7 @@ use vipd_node::rpc::http::Readiness;
 use vipd_node::rpc::listen;
 use vipd_node::rpc::status::LocalHost;
 use vipd_node::systemd::{Pulse, Systemd};
+use vipd_node::timeline::{self, Timeline};
 use vipd_raft::store::Store;
 use vipd_raft::{Consensus, GrpcDialer, Starting};
 use vipd_runtime::clock;
@@ -192,6 +193,7 @@ struct Daemon {
     pulse: Pulse,
     gate: Arc<Gate>,
     metrics: Metrics,
+    timeline: Timeline,
     handler: AdminHandler,
     events: mpsc::Sender<Event>,
     consensus: watch::Sender<Option<Consensus>>,
@@ -239,6 +241,7 @@ impl Daemon {
             handler: AdminHandler::new(queries_tx, consensus.subscribe())
                 .with_credentials(transport.credentials().cloned()),
             pulse: Pulse::default(),
+            timeline: Timeline::new(config.member.clone()),
             events: events_tx,
             readiness: watch::Sender::default(),
             stamp: watch::Sender::default(),
@@ -276,7 +279,7 @@ impl Daemon {
         let vip = &self.config.vip;
         let (addresses, present) =
             Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await?;
-        leftovers::remove(&self.config, &addresses).await;
+        leftovers::remove(&self.config, &addresses, &self.timeline).await;
         let loops = LoopGuard::set(vip.addresses.clone());
         let doctor = Arc::new(Doctor {
             in_force: self.in_force.subscribe(),
@@ -374,11 +377,19 @@ impl Daemon {
                 read_now,
             ));
             if may_serve && !self.config.vip.elastic_ips.is_empty() {
-                private_ips::Keeper { config: config(), cloud: cloud(), eni, stamp: stamp(), events }
-                    .start()
-                    .await;
+                let timeline = self.timeline.clone();
+                private_ips::Keeper {
+                    config: config(),
+                    cloud: cloud(),
+                    eni,
+                    stamp: stamp(),
+                    events,
+                    timeline,
+                }
+                .start()
+                .await;
             } else {
-                private_ips::remove_all(&self.config).await;
+                private_ips::remove_all(&self.config, &self.timeline).await;
             }
         }
         let (unmanaged_tx, unmanaged_rx) = watch::channel(Vec::new());
@@ -431,6 +442,7 @@ impl Daemon {
         let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &consensus, &self.gate)?;
         let (probe_plan, probes) = start_probes(&self.config)?;
         consensus.hold_elections(false);
+        tokio::spawn(timeline::exchange::run(self.timeline.clone(), consensus.clone()));
         let (stop_tx, stop) = watch::channel(None);
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
         // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also
@@ -451,13 +463,14 @@ impl Daemon {
             config: InForce::new(Arc::clone(&self.config)),
             gate: self.gate,
             metrics: self.metrics,
+            timeline: self.timeline.clone(),
             pulse: self.pulse,
             stamp: self.stamp,
             events: self.events,
             relay: plan,
             probes: probe_plan,
             local_host,
-            consensus,
+            consensus: consensus.clone(),
             cloud,
             addresses,
             unmanaged,
@@ -483,6 +496,8 @@ impl Daemon {
         };
         loops.lift().await;
         relay.end().await;
+        // The last entries, such as a reset during the stop, would be lost with this process.
+        timeline::exchange::once(&self.timeline, &consensus).await;
         ended
     }
 }

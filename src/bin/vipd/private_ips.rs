@@ -13,6 +13,7 @@ use vipd_datapath::{Addresses, Interface as _};
 use vipd_engine::decide::Event;
 use vipd_model::{EniId, Vip};
 use vipd_net::NetError;
+use vipd_node::timeline::Timeline;
 use vipd_vpc::Stamp;
 use vipd_vpc::ec2::Ec2;
 use vipd_vpc::private_ips;
@@ -34,6 +35,7 @@ pub struct Keeper {
     pub eni: EniId,
     pub stamp: watch::Receiver<Stamp>,
     pub events: mpsc::Sender<Event>,
+    pub timeline: Timeline,
 }
 
 /// The secondary addresses in use, and a channel that reports which of them are present on the host.
@@ -94,7 +96,7 @@ impl Keeper {
     ) -> Result<Vec<Ipv4Addr>, String> {
         let ips = assigned.choose(&self.eni, &config.vip.elastic_ips, &config.aws.private_ips, pairs);
         let ips = ips.map_err(|unfit| unfit.to_string())?;
-        record(config, &ips, pairs).await;
+        record(config, &ips, pairs, &self.timeline).await;
         let wanted: Vec<Vip> = ips.iter().filter_map(host_address).collect();
         let refused = |error: NetError| format!("it cannot set its secondary addresses: {error}");
         let carried = match carried.take().filter(|carried| carried.ips == ips) {
@@ -123,13 +125,13 @@ async fn read_pairs(config: &Config) -> Vec<Pair> {
 }
 
 /// Removes the secondary addresses from a host whose cluster has no Elastic IP any more.
-pub async fn remove_all(config: &Config) {
-    record(config, &[], &mut read_pairs(config).await).await;
+pub async fn remove_all(config: &Config, timeline: &Timeline) {
+    record(config, &[], &mut read_pairs(config).await, timeline).await;
 }
 
 /// Saves that the Elastic IPs use `ips`, and removes the addresses of those that have left the list. An Elastic IP that has
 /// only changed its address keeps the old one on the host, because its packets arrive there until EC2 has moved it.
-async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>) {
+async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>, timeline: &Timeline) {
     let mut newer = Vec::new();
     for (allocation, address) in config.vip.elastic_ips.iter().zip(ips) {
         newer.push(Pair {
@@ -140,7 +142,8 @@ async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>) {
     }
     for pair in pairs.iter() {
         let is_in_use = ips.contains(&pair.address) && pair.interface == config.vip.interface;
-        if !is_in_use && (config.vip.elastic_ips.contains(&pair.allocation) || !remove(pair).await) {
+        if !is_in_use && (config.vip.elastic_ips.contains(&pair.allocation) || !remove(pair, timeline).await)
+        {
             newer.push(pair.clone());
         }
     }
@@ -157,10 +160,11 @@ async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>) {
 }
 
 /// Returns false if the address stays on the host.
-async fn remove(pair: &Pair) -> bool {
+async fn remove(pair: &Pair, timeline: &Timeline) -> bool {
     let Pair { allocation, address, interface } = pair;
     let Some(address) = host_address(address) else { return true };
-    match Addresses::remove_from(interface, address).await {
+    let on_reset = timeline.on_reset(format!("the Elastic IP {allocation} has left the configuration"));
+    match Addresses::remove_from(interface, address, on_reset).await {
         Ok(true) => {
             tracing::info!(%address, %allocation, "address removed: its Elastic IP has left the configuration")
         }

@@ -135,12 +135,13 @@ impl Relay for KernelRelay {
     async fn close_connections(
         &self,
         is_wanted: impl Fn() -> bool + Send + 'static,
-    ) -> Result<(), RelayError> {
+    ) -> Result<usize, RelayError> {
         let Host { vips, haproxy_ports, .. } = self.host.clone();
         blocking(move || {
             let (ports, mut sockets) = (haproxy_ports(), sockets::list(&vips)?);
             sockets.retain(|socket| sockets::is_haproxys(socket, ports.as_deref()));
-            if is_wanted() { sockets::close(sockets) } else { Ok(()) }
+            let count = sockets.len();
+            if is_wanted() { sockets::close(sockets).map(|()| count) } else { Ok(0) }
         })
         .await
     }

@@ -135,11 +135,11 @@ pub trait Relay: Clone + Send + Sync + 'static {
     /// How many connections to the VIPs this host has, including half-open and half-closed ones.
     fn count_connections(&self) -> impl Future<Output = Result<usize, RelayError>> + Send;
 
-    /// Lists HAProxy's connections to the VIPs, and then closes them if `is_wanted` still returns true.
+    /// Lists HAProxy's connections to the VIPs, and then closes them if `is_wanted` still returns true. Returns how many it has closed.
     fn close_connections(
         &self,
         is_wanted: impl Fn() -> bool + Send + 'static,
-    ) -> impl Future<Output = Result<(), RelayError>> + Send;
+    ) -> impl Future<Output = Result<usize, RelayError>> + Send;
 
     /// Removes the device and all rules. [`prepare`](Self::prepare) creates them again.
     fn close(&self) -> impl Future<Output = Result<(), RelayError>> + Send;

@@ -91,7 +91,7 @@ fn an_address_comes_stays_and_goes() {
                 assert_eq!(entry["nodad"] == true, a.ip().is_ipv6(), "{entry}");
             }
             for _ in 0..2 {
-                addresses.remove(a).await.unwrap();
+                addresses.remove(a, drop).await.unwrap();
                 shows(&mut shown, &[]).await;
                 assert_eq!(entry("lo", a), None);
             }
@@ -179,9 +179,9 @@ fn fault_70_what_is_there_at_the_start_is_seen_and_can_go() {
         ip("addr add 192.168.77.99/32 dev lo");
         let (addresses, mut shown) = Addresses::open("lo", vec![a, b, other], 0).await.unwrap();
         assert_eq!(*shown.borrow_and_update(), BTreeSet::from([a, b]));
-        addresses.remove(a).await.unwrap();
+        addresses.remove(a, drop).await.unwrap();
         shows(&mut shown, &[b]).await;
-        addresses.remove(b).await.unwrap();
+        addresses.remove(b, drop).await.unwrap();
         shows(&mut shown, &[]).await;
         assert!(entry("lo", vip("192.168.77.99/32")).is_some());
     });
@@ -239,7 +239,7 @@ fn fault_74_without_net_admin_every_change_says_so() {
         assert!(matches!(may_configure(), Err(NetError::NotPermitted)));
         let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
         assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NotPermitted)));
-        assert!(matches!(addresses.remove(vip("192.168.77.11/32")).await, Ok(())));
+        assert!(matches!(addresses.remove(vip("192.168.77.11/32"), |_| {}).await, Ok(())));
     });
 }
 
@@ -276,9 +276,9 @@ fn a_listing_ends_although_changes_keep_interrupting_it() {
         );
         while changes.try_wait().unwrap().is_none() {
             addresses.add(a, &permit()).await.unwrap();
-            addresses.remove(a).await.unwrap();
+            addresses.remove(a, drop).await.unwrap();
         }
-        addresses.remove(a).await.unwrap();
+        addresses.remove(a, drop).await.unwrap();
         assert_eq!(entry("lo", a), None);
     });
 }
@@ -308,7 +308,7 @@ fn fault_75_an_interface_that_goes_is_noticed_and_one_that_returns_serves() {
         shows(&mut shown, &[]).await;
         assert!(!addresses.has_interface());
         assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NoInterface(_))));
-        addresses.remove(a).await.unwrap();
+        addresses.remove(a, drop).await.unwrap();
         ip("link add vip0 type veth peer name vip1");
         addresses.add(a, &permit()).await.unwrap();
         shows(&mut shown, &[a]).await;
@@ -340,7 +340,7 @@ fn fault_75_a_renamed_interface_keeps_the_address_until_it_is_removed() {
             !left.contains("valid_lft 30sec") && !left.contains("valid_lft 29sec"),
             "not renewed: {left}"
         );
-        addresses.remove(a).await.unwrap();
+        addresses.remove(a, drop).await.unwrap();
         shows(&mut shown, &[]).await;
         assert_eq!(entry("other0", a), None);
     });
@@ -390,7 +390,7 @@ fn an_ipv6_vip_is_no_source_address() {
 
             let listener = std::net::TcpListener::bind((a.ip(), 0)).unwrap();
             std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            addresses.remove(a).await.unwrap();
+            addresses.remove(a, drop).await.unwrap();
         }
     });
 }

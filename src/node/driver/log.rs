@@ -99,16 +99,15 @@ fn wait_ended(member: &Name, why: WaitEnd) {
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Logs each change of the verdict about the clients. Only the owner does, because it knows most about the routes.
-    pub(super) fn log_verdict(&mut self, now: vipd_model::Time) {
-        if !self.engine.is_owner() {
+    pub(super) fn log_verdict(&mut self, now: vipd_model::Time, verdict: Option<Verdict>) {
+        let (Some(verdict), true) = (verdict, self.engine.is_owner()) else {
             self.verdict = ChangeLog::default();
             return;
-        }
+        };
         // A move has its own lines, and counts as done after a few seconds at the latest.
         if self.engine.ledger().claim.as_ref().is_some_and(|claim| !claim.done) {
             return;
         }
-        let verdict = self.view().verdict();
         let to = verdict.into_str();
         let is_served = verdict == Verdict::Served;
         let change =

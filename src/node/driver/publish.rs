@@ -16,7 +16,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&mut self) {
         let choices = self.choices.recent(clock::now());
-        self.adapters.consensus.reports().set(proto::Member { choices, ..self.view().me() }, is_news);
+        let timeline_digest = Some(self.adapters.timeline.digest());
+        let report = proto::Member { choices, timeline_digest, ..self.view().me() };
+        self.adapters.consensus.reports().set(report, is_news);
         let readiness = Readiness {
             ready: self.view().has_quorum(),
             owner: self.engine.owns(clock::now()),
@@ -37,7 +39,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Logs changed parts, the verdict, delayed moves, loss of quorum and unresponsive members, at most once a second.
+    /// Logs changed parts, delayed moves, loss of quorum and unresponsive members, at most once a second.
     pub(super) fn log_state(&mut self) {
         let now = clock::now();
         if now.since(self.state_logged) < Duration::from_secs(1) {
@@ -45,7 +47,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
         self.state_logged = now;
         self.parts.log_changes(now, &self.engine);
-        self.log_verdict(now);
         self.log_waiting_move(now);
         self.held_moves.log_changes(now, &self.engine);
         self.failures.follow_routes(&self.engine);

@@ -141,7 +141,11 @@ impl<R: Relay> Task<R> {
                 Sockets::Close => {
                     let newest = plan.clone();
                     let is_wanted = move || newest.borrow().sockets == Sockets::Close;
-                    Some(self.kernel.close_connections(is_wanted).await.map(|()| 0))
+                    let closed = self.kernel.close_connections(is_wanted).await;
+                    if let Ok(count @ 1..) = closed {
+                        self.view.send_modify(|view| view.reset_total += count);
+                    }
+                    Some(closed.map(|_| 0))
                 }
             };
             // Close the connections only once. A second pass would abort legitimate connections that were opened after

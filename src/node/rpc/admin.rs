@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status};
 use super::admin_handler::AdminHandler;
 use vipd_api::proto;
 use vipd_api::proto::admin_server::{Admin, AdminServer};
+use vipd_api::words::LOGIN_KEY;
 use vipd_transport::tls::Principal;
 
 /// The maximum size of an operator's request. It can be small, because requests contain only names and numbers.
@@ -22,7 +23,8 @@ impl AdminService {
     /// Returns a handler that acts on behalf of the caller of `request`, as identified by the port's authorization
     /// layer.
     fn handler<T>(&self, request: &Request<T>) -> AdminHandler {
-        self.0.asked_by(request.extensions().get::<Principal>())
+        let login = request.metadata().get(LOGIN_KEY).and_then(|login| login.to_str().ok());
+        self.0.asked_by(request.extensions().get::<Principal>(), login)
     }
 }
 

@@ -21,7 +21,7 @@ use vipd_engine::decide::{
     Answer, Directive, MemberChange, Refusal, Requested, RequestedBy, TransferMode, WhilePaused,
 };
 use vipd_engine::ledger::Reason;
-use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
+use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, cut, truncate};
 use vipd_raft::{self as raft, Consensus, Unanswered, Who};
 use vipd_runtime as runtime;
 use vipd_runtime::log_limit::Refusals;
@@ -32,7 +32,10 @@ pub enum Query {
     Status(oneshot::Sender<proto::Status>),
     Gauges(oneshot::Sender<Vec<Gauge>>),
     History(usize, oneshot::Sender<proto::History>),
+    /// Merges another member's timeline into ours, and returns the result.
+    Timeline(proto::Timeline, oneshot::Sender<proto::Timeline>),
     Request {
+        operator: String,
         what: Requested,
         while_paused: WhilePaused,
         is_forced: bool,
@@ -127,6 +130,9 @@ const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 const USUAL_WAIT: Duration = Duration::from_secs(10);
 /// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
 const LONGEST_WAIT: Duration = Duration::from_hours(1);
+
+/// The length of the longest login that is shown in full. The user id has to stay visible beside it.
+const LOGIN_MAX: usize = 64;
 
 fn wait(wait_ms: u64) -> Duration {
     match wait_ms {
@@ -296,9 +302,14 @@ impl AdminHandler {
         Self { credentials, ..self }
     }
 
-    /// Returns a copy of this handler that acts on behalf of `who`. Delegated requests carry that identity.
-    pub fn asked_by(&self, who: Option<&Principal>) -> Self {
-        Self { who: Arc::new(who.map_or_default(Who::from)), ..self.clone() }
+    /// Returns a copy of this handler that acts on behalf of `principal`. Delegated requests carry that identity. `login` is what the caller
+    /// says about itself. It is used only on the local socket, where sudo gives every operator the same user id.
+    pub fn asked_by(&self, principal: Option<&Principal>, login: Option<&str>) -> Self {
+        let mut who = principal.map_or_default(Who::from);
+        if let (Some(Principal::Local { uid, .. }), Some(login)) = (principal, login) {
+            who.name = format!("{} (uid {uid})", cut(login, LOGIN_MAX));
+        }
+        Self { who: Arc::new(who), ..self.clone() }
     }
 
     /// Sets the `Examiner` for this member. Only the first call has an effect.
@@ -388,7 +399,9 @@ impl AdminHandler {
     async fn request(&self, what: Requested, force: bool, wait_ms: u64) -> Result<Answer, Undone> {
         let while_paused = if force { WhilePaused::Move } else { WhilePaused::Refuse };
         let wait = wait(wait_ms);
-        match self.ask(|reply| Query::Request { what, while_paused, is_forced: force, wait, reply }).await? {
+        let operator = self.who.name.clone();
+        let query = |reply| Query::Request { operator, what, while_paused, is_forced: force, wait, reply };
+        match self.ask(query).await? {
             Ok(answer) => Ok(answer),
             Err(Refusal::NotLeader) => Err(Undone::NotLeader),
             Err(refusal) => Err(Undone::Failed(Failure::from(&refusal))),
@@ -611,6 +624,9 @@ impl AdminHandler {
             Verb::RevocationList(request) => {
                 let lists = self.credentials.as_ref().map(|credentials| credentials.answer(&request));
                 Answer::RevocationList(lists.unwrap_or_default())
+            }
+            Verb::Timeline(theirs) => {
+                Answer::Timeline(self.ask(|reply| Query::Timeline(theirs, reply)).await?)
             }
             Verb::Transfer(request) => Answer::Transfer(self.transfer_here(&request).await?),
             Verb::Order(request) => Answer::Orders(self.order_here(&request).await?),

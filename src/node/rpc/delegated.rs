@@ -14,7 +14,7 @@ use vipd_transport::tls::Principal;
 /// on their own behalf.
 fn method(verb: &Verb) -> Option<&'static str> {
     match verb {
-        Verb::Status(_) | Verb::RevocationList(_) => None,
+        Verb::Status(_) | Verb::RevocationList(_) | Verb::Timeline(_) => None,
         Verb::Examine(_) => Some("/vipd.v1.Admin/Diagnose"),
         Verb::FindConnection(_) => Some("/vipd.v1.Admin/FindConnection"),
         Verb::Transfer(_) => Some("/vipd.v1.Admin/TransferLeader"),
@@ -50,7 +50,11 @@ pub(super) fn admit(delegated: &Delegated, refusals: &Refusals) -> Result<(), De
 
 fn changes(verb: &Verb) -> bool {
     match verb {
-        Verb::Status(_) | Verb::Examine(_) | Verb::RevocationList(_) | Verb::FindConnection(_) => false,
+        Verb::Status(_)
+        | Verb::Examine(_)
+        | Verb::RevocationList(_)
+        | Verb::FindConnection(_)
+        | Verb::Timeline(_) => false,
         Verb::Transfer(request) => !request.dry_run,
         Verb::Order(_) => true,
         Verb::Members(request) => request.change() != proto::members_request::Change::List,

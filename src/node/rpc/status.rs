@@ -94,9 +94,9 @@ pub struct View<'a> {
 }
 
 /// What the clients get.
-struct Judgement {
-    verdict: Verdict,
-    outage: Option<proto::Problem>,
+pub(crate) struct Judgement {
+    pub verdict: Verdict,
+    pub outage: Option<proto::Problem>,
 }
 
 impl View<'_> {
@@ -145,10 +145,15 @@ impl View<'_> {
         status
     }
 
-    /// The verdict about the clients costs less than the whole status.
-    pub fn verdict(&self) -> Verdict {
+    #[cfg(test)]
+    fn verdict(&self) -> Verdict {
+        self.judgement().verdict
+    }
+
+    /// The judgement about the clients costs less than the whole status.
+    pub(crate) fn judgement(&self) -> Judgement {
         let members = self.members();
-        self.judge(&members, &self.vips(), &self.member_problems(&members)).verdict
+        self.judge(&members, &self.vips(), &self.member_problems(&members))
     }
 
     /// Explains a verdict other than `served`.

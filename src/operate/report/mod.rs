@@ -42,10 +42,11 @@ const PART_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_MAX_BYTES: u64 = 4 << 20;
 
 /// The vipctl commands that query the cluster, as (output file, arguments).
-const QUESTIONS: [(&str, &[&str]); 5] = [
+const QUESTIONS: [(&str, &[&str]); 6] = [
     ("status.txt", &["status"]),
     ("status.json", &["status", "-o", "json"]),
     ("doctor.json", &["doctor", "-o", "json"]),
+    ("history.txt", &["history", "-n", "30"]),
     ("history.json", &["history", "-o", "json"]),
     ("members.json", &["member", "list", "-o", "json"]),
 ];

@@ -314,6 +314,7 @@ mod tests {
             too_many_lists: false,
             ledger_problem: String::new(),
             haproxy_cfg: None,
+            timeline_digest: None,
             certificate_serial: String::new(),
             gets_elastic_ip_clients: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),

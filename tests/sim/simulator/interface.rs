@@ -236,7 +236,7 @@ impl Interface for SimInterface {
         Ok(())
     }
 
-    async fn remove(&self, vip: Vip) -> Result<(), NetError> {
+    async fn remove(&self, vip: Vip, _: impl FnOnce(usize) + Send + 'static) -> Result<(), NetError> {
         runtime::sleep(NETLINK_LATENCY).await;
         self.clients.close_sockets_of(self.seat, vip);
         if self.change(|present| present.remove(&vip).is_some()) {

@@ -394,12 +394,12 @@ impl Relay for SimRelay {
     async fn close_connections(
         &self,
         is_wanted: impl Fn() -> bool + Send + 'static,
-    ) -> Result<(), RelayError> {
+    ) -> Result<usize, RelayError> {
         runtime::sleep(self.clients.listing_time()).await;
         if is_wanted() {
             self.clients.close_sockets_on(self.seat);
         }
-        Ok(())
+        Ok(0)
     }
 
     async fn close(&self) -> Result<(), RelayError> {

@@ -306,7 +306,7 @@ impl Seat {
         let (verdict, scraped_verdict) = watch::channel(None);
         host.spawn(scrape(handler.clone(), verdict));
         // Requests need an operator's identity, which a member passes on when it delegates them.
-        let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
+        let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }), None);
         self.process = Some(Process {
             host,
             handler,
@@ -586,6 +586,7 @@ impl Daemon {
             SimProber { seat: index, referee, wires, firewalls, interfaces: env.kernels.interfaces() };
         runtime::spawn(probes::Task { prober, plan: planned, view: found }.run());
         let adapters = Adapters {
+            timeline: vipd_node::timeline::Timeline::new(config.member.clone()),
             config: InForce::new(config),
             local_host,
             consensus: group.clone(),

@@ -203,6 +203,15 @@ impl Engine {
         frontends.any(|(_, frontend)| frontend.clients.has_failed_for(REJECTION_SPAN, self.now).is_some())
     }
 
+    /// Since when most requests to a service frontend have failed in every reading. HAProxy calls a backend down only after
+    /// several checks, so this dates an outage better than its verdict does.
+    pub fn requests_fail_since(&self) -> Option<Time> {
+        let frontends = self.service_frontends();
+        frontends
+            .filter_map(|(_, frontend)| frontend.requests.recent.failing_since(Tally::mostly_fails))
+            .min()
+    }
+
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
     pub(crate) fn broken_by_reload(&self) -> Option<&String> {
         let mut frontends = self.service_frontends();

@@ -58,6 +58,25 @@ impl Engine {
         }
     }
 
+    /// Says why this member resets the connections that it still has, at the moment at which it does so.
+    pub fn why_connections_end(&self) -> String {
+        let me = &self.settings.me;
+        if self.checkup.is_frozen {
+            return format!("HAProxy on {me} does not answer");
+        }
+        if self.raft.removed.is_some() {
+            return format!("{me} has left the cluster");
+        }
+        let Some(owner) = self.ledger.owner().filter(|owner| *owner != me) else {
+            return format!("{me} has no majority, and policy.on_quorum_loss is release");
+        };
+        let limit_s = self.settings.relay_limit.as_secs();
+        if limit_s > 0 && self.relay.serves_until(self.now, me).is_none() {
+            return format!("relay.limit_s ({limit_s} s) has passed since {me} lost the VIP");
+        }
+        self.resets_connections(owner).unwrap_or_else(|| format!("their packets no longer reach {me}"))
+    }
+
     /// Returns the relay state to report to the other members, or `None` if the relay is disabled on this member.
     pub(crate) fn relay_report(&self, now: Time) -> Option<RelayReport> {
         let open = self.remaining(now, &self.settings.me).map_or(0, |(connections, _)| connections);

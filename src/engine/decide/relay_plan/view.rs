@@ -15,6 +15,8 @@ pub struct RelayView {
     pub problem: Option<String>,
     /// The latest count of this host's VIP connections: the time at which counting began, and the number found.
     pub connections: Option<(Time, usize)>,
+    /// How many connections the relay has reset since vipd started. No decision depends on it.
+    pub reset_total: usize,
     pub probed: BTreeMap<Name, Probed>,
     /// When a client's packet last entered at this host.
     pub entered: Option<Time>,

@@ -434,6 +434,7 @@ impl Chaos {
             (name(who), Probed { asked: now, heard, state: (!dice.one_in(4)).then_some(state), misses: 3 })
         };
         let view = RelayView {
+            reset_total: 0,
             has_started: true,
             probed: [probed("b"), probed("c")].into(),
             problem: dice.one_in(6).then(|| "no device".to_owned()),

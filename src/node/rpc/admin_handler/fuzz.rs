@@ -3,6 +3,7 @@
 use prost::Message as _;
 
 use super::{Failure, LONGEST_WAIT, member, member_change, ordered, wait};
+use crate::timeline::Timeline;
 use vipd_api::proto;
 use vipd_raft as raft;
 
@@ -27,6 +28,11 @@ pub fn verb(verb: &raft::Verb) {
         | raft::Verb::Examine(_)
         | raft::Verb::FindConnection(_)
         | raft::Verb::RevocationList(_) => {}
+        raft::Verb::Timeline(theirs) => {
+            let Ok(timeline) = member("az-a").map(Timeline::new) else { return };
+            timeline.merge(theirs.clone());
+            timeline.tell(vipd_model::WallMs(0), usize::MAX, &mut proto::History::default());
+        }
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());
             assert!(wait(request.wait_ms) <= LONGEST_WAIT);

@@ -3,11 +3,13 @@
 use prost::Message as _;
 
 use super::View;
+use crate::timeline::Timeline;
 use vipd_api::proto;
 use vipd_api::words::REASSIGNMENT;
 use vipd_engine::ledger::{Move, Phases, Reassignment};
+use vipd_model::WallMs;
 
-/// The maximum size of a history response. It is limited because any viewer may request the history. With two route
+/// The maximum size of the moves in a history response. It is limited because any viewer may request the history. With two route
 /// tables, all stored moves take 74 KiB. With many tables, EC2's request ids may use up to half of the limit. Once they
 /// have used that half, older moves are sent without their request ids.
 pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
@@ -16,10 +18,19 @@ pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
 const FRAMED: usize = 4;
 
 impl View<'_> {
-    /// Returns up to `limit` past moves, newest first. A `limit` of 0 means no limit. The list is truncated to fit into
-    /// `HISTORY_MAX_BYTES`.
-    pub fn history(&self, limit: usize) -> proto::History {
+    /// Returns up to `limit` past moves, and what has happened since the move before them. A `limit` of 0 means no limit.
+    pub fn history(&self, limit: usize, timeline: &Timeline) -> proto::History {
         let limit = if limit == 0 { usize::MAX } else { limit };
+        let mut moves = self.moves(limit.saturating_add(1));
+        let left_out = moves.split_off(limit.min(moves.len()));
+        let after = left_out.first().and_then(|moved| WallMs::of_rfc3339(&moved.at)).unwrap_or_default();
+        let mut history = proto::History { moves, ..proto::History::default() };
+        timeline.tell(after, limit, &mut history);
+        history
+    }
+
+    /// The newest move comes first. The list is truncated to fit into `HISTORY_MAX_BYTES`.
+    pub(super) fn moves(&self, limit: usize) -> Vec<proto::Move> {
         let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
         let fits = |(_, mut shown): (u64, proto::Move)| {
             let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
@@ -42,7 +53,7 @@ impl View<'_> {
             ledger.assignment.history.iter().map(|entry| (entry.version, a_reassignment(entry)));
         let mut all: Vec<_> = moves.chain(reassignments).collect();
         all.sort_by_key(|(index, _)| *index);
-        proto::History { moves: all.into_iter().rev().take(limit).map_while(fits).collect() }
+        all.into_iter().rev().take(limit).map_while(fits).collect()
     }
 }
 

@@ -143,6 +143,7 @@ impl<'a> View<'a> {
         let mut entry = proto::Member {
             name: m.name.clone(),
             choices: Vec::new(),
+            timeline_digest: None,
             peer: peer.clone(),
             admin: admin.clone().unwrap_or_default(),
             witness: *witness,

@@ -370,7 +370,7 @@ fn fault_66_history_drops_old_request_ids_first() {
         let moves = (0..MOVES_KEPT as u64).map(|i| a_move(i, ids, reason)).collect();
         let ledger = std::sync::Arc::new(Ledger { moves, ..Ledger::default() });
         scene.step(Event::Applied { ledger, index: 1 });
-        let history = scene.view().history(0);
+        let history = proto::History { moves: scene.view().moves(usize::MAX), ..Default::default() };
         println!("{ids} request ids: {} moves, {} bytes", history.moves.len(), history.encoded_len());
         assert!(history.encoded_len() <= HISTORY_MAX_BYTES, "{} bytes", history.encoded_len());
         assert_eq!(history.moves[0].epoch, MOVES_KEPT as u64 - 1, "the newest first");

@@ -1,0 +1,88 @@
+//! What has happened to the clients between the moves: outages, reset connections, and operators' requests
+//! (docs/internals/decisions/0060).
+//!
+//! ```text
+//!   the driver's verdicts --> outages.rs --.                   .--> story.rs --> vipctl history
+//!   resets, requests ----------------------+--> the Timeline --+
+//!   the other members <----> exchange.rs --'      (entries.rs)
+//! ```
+//!
+//! Invariant: no decision depends on the timeline, and none of it reaches the Raft log or the disk.
+
+mod entries;
+pub mod exchange;
+mod outages;
+mod story;
+#[cfg(test)]
+mod tests;
+
+use tokio::sync::watch;
+
+use self::entries::{Entries, Entry, What};
+pub(crate) use self::outages::{Failure, OutageWatch, Sight};
+use vipd_api::proto;
+use vipd_model::{Name, WallMs};
+use vipd_runtime::clock;
+
+/// This member's copy of the timeline. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    me: Name,
+    entries: watch::Sender<Entries>,
+}
+
+impl Timeline {
+    pub fn new(me: Name) -> Self {
+        Self::since(me, clock::wall())
+    }
+
+    fn since(me: Name, start: WallMs) -> Self {
+        Self { me, entries: watch::Sender::new(Entries::new(start)) }
+    }
+
+    /// Returns a function that records how many connections this member resets, for the reason `why`.
+    pub fn on_reset(&self, why: String) -> impl FnOnce(usize) + Send + use<> {
+        let timeline = self.clone();
+        move |count| {
+            if count > 0 {
+                tracing::warn!(count, why, "open connections are reset");
+                timeline.add(clock::wall(), What::Reset { connections: count as u64, why });
+            }
+        }
+    }
+
+    /// Records that `operator` has given `command` at the time `at`.
+    pub(crate) fn record_request(&self, at: WallMs, operator: String, command: String) {
+        self.add(at, What::Request { operator, command });
+    }
+
+    fn add(&self, at: WallMs, what: What) -> Entry {
+        let entry = Entry::new(at, self.me.clone(), what);
+        self.entries.send_if_modified(|entries| entries.add(entry.clone()));
+        entry
+    }
+
+    /// Ends each outage for which `end_of` returns a time, unless it has ended sooner.
+    fn end_outages(&self, end_of: impl Fn(&Entry, Option<WallMs>) -> Option<WallMs>) {
+        self.entries.send_if_modified(|entries| entries.end_outages(end_of));
+    }
+
+    /// Two members have the same timeline if their digests are equal.
+    pub(crate) fn digest(&self) -> u32 {
+        self.entries.borrow().digest()
+    }
+
+    /// Adds what another member knows.
+    pub(crate) fn merge(&self, theirs: proto::Timeline) {
+        self.entries.send_if_modified(|entries| entries.merge(theirs));
+    }
+
+    pub(crate) fn message(&self) -> proto::Timeline {
+        self.entries.borrow().message()
+    }
+
+    /// Adds to `history` what has happened after the time `after`, up to `limit` entries of each kind.
+    pub(crate) fn tell(&self, after: WallMs, limit: usize, history: &mut proto::History) {
+        story::tell(&self.entries.borrow(), after, limit, history);
+    }
+}

@@ -1,0 +1,210 @@
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::entries::BYTES_MAX;
+use super::*;
+use vipd_api::problem::Kind;
+use vipd_api::verdict::Verdict;
+use vipd_engine::decide::Now;
+use vipd_model::Time;
+
+/// The wall clock at the start of each test.
+const START_MS: u64 = 1_800_000_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Leader,
+    Follower,
+    Alone,
+}
+
+struct Member {
+    timeline: Timeline,
+    watch: OutageWatch,
+}
+
+fn wall(second: u64) -> WallMs {
+    WallMs(START_MS + second * 1000)
+}
+
+fn member(name: &str, start: u64) -> Member {
+    Member { timeline: Timeline::since(name.parse().unwrap(), wall(start)), watch: OutageWatch::default() }
+}
+
+impl Member {
+    /// Looks four times in each of the `seconds`. The clients fail for the reason `cause`, if there is one.
+    fn sees(&mut self, seconds: std::ops::Range<u64>, role: Role, cause: Option<&str>) {
+        let first_sign = Time::from_millis(seconds.start * 1000);
+        for ms in (seconds.start * 1000..seconds.end * 1000).step_by(250) {
+            self.looks(ms, role, cause, first_sign);
+        }
+    }
+
+    fn looks(&mut self, ms: u64, role: Role, cause: Option<&str>, first_sign: Time) {
+        let failure = cause.map(|cause| Failure {
+            verdict: Verdict::NotServed,
+            problem: proto::Problem::new(Kind::NotServed, "down").because(cause),
+            first_sign,
+        });
+        let sight = Sight { has_majority: role != Role::Alone, is_leader: role == Role::Leader, failure };
+        let now = Now { time: Time::from_millis(ms), wall: WallMs(START_MS + ms) };
+        self.watch.observe(now, sight, &self.timeline);
+    }
+
+    fn meets(&self, other: &Self) {
+        other.timeline.merge(self.timeline.message());
+        self.timeline.merge(other.timeline.message());
+    }
+
+    fn history(&self) -> proto::History {
+        let mut history = proto::History::default();
+        self.timeline.tell(WallMs(0), usize::MAX, &mut history);
+        history
+    }
+
+    /// Each outage, newest first, with its times in seconds.
+    fn outages(&self) -> Vec<String> {
+        let second = |text: &String| ((WallMs::of_rfc3339(text).unwrap().0 - START_MS) / 1000).to_string();
+        let in_words = |outage: &proto::Outage| {
+            let causes: Vec<&str> = outage.causes.iter().map(|of| &of.cause["down: ".len()..]).collect();
+            let until = outage.until.as_ref().map_or_default(second);
+            format!("{}..{until} {}", second(&outage.at), causes.join(", "))
+        };
+        self.history().outages.iter().map(in_words).collect()
+    }
+}
+
+#[test]
+fn an_outage_has_its_beginning_end_and_causes() {
+    let mut a = member("a", 0);
+    a.sees(0..10, Role::Leader, None);
+    a.sees(10..20, Role::Leader, Some("silent"));
+    assert_eq!(a.outages(), ["10.. silent"]);
+    a.sees(20..30, Role::Leader, Some("denied"));
+    a.sees(30..60, Role::Leader, None);
+    a.sees(60..70, Role::Leader, Some("backend"));
+    a.sees(70..71, Role::Leader, None);
+    assert_eq!(a.outages(), ["60..70 backend", "10..30 silent, denied"]);
+}
+
+#[test]
+fn an_outage_begins_with_its_first_sign() {
+    let mut a = member("a", 0);
+    for ms in [16_000, 16_250] {
+        a.looks(ms, Role::Leader, Some("backend"), Time::from_millis(10_000));
+    }
+    assert_eq!(a.outages(), ["10.. backend"]);
+}
+
+#[test]
+fn an_election_and_a_single_sight_are_no_outage() {
+    let mut a = member("a", 0);
+    a.sees(10..12, Role::Alone, Some("silent"));
+    a.sees(12..20, Role::Follower, None);
+    a.looks(20_000, Role::Leader, Some("outdated report"), Time::from_millis(18_000));
+    a.sees(21..30, Role::Leader, None);
+    a.sees(30..31, Role::Leader, Some("silent"));
+    a.sees(31..40, Role::Leader, None);
+    assert_eq!(a.outages(), [""; 0]);
+}
+
+#[test]
+fn the_next_leader_continues_and_ends_a_lost_leaders_outage() {
+    let (mut a, mut b) = (member("a", 0), member("b", 0));
+    a.sees(10..20, Role::Leader, Some("backend"));
+    a.meets(&b);
+    b.sees(0..20, Role::Follower, None);
+    assert_eq!(b.outages(), ["10.. backend"]);
+    b.sees(20..22, Role::Leader, None);
+    b.sees(22..40, Role::Leader, Some("backend"));
+    assert_eq!(b.outages(), ["10.. backend"]);
+    b.sees(40..41, Role::Leader, None);
+    assert_eq!(b.outages(), ["10..40 backend"]);
+}
+
+#[test]
+fn the_suspicion_of_a_member_that_was_cut_off_is_struck_out() {
+    let (mut a, mut b) = (member("a", 0), member("b", 0));
+    a.sees(0..10, Role::Leader, None);
+    a.sees(10..60, Role::Alone, Some("silent"));
+    a.sees(60..61, Role::Follower, None);
+    b.sees(0..10, Role::Follower, None);
+    b.sees(10..11, Role::Alone, None);
+    b.sees(11..61, Role::Leader, None);
+    a.meets(&b);
+    b.sees(61..62, Role::Leader, None);
+    a.meets(&b);
+    assert_eq!([a.outages(), b.outages()], [[""; 0]; 2]);
+}
+
+#[test]
+fn an_outage_without_a_majority_stays() {
+    let (mut frozen, mut survivor, mut rebooted) = (member("a", 0), member("b", 0), member("c", 60));
+    frozen.sees(0..10, Role::Leader, None);
+    survivor.sees(0..10, Role::Follower, None);
+    survivor.sees(10..60, Role::Alone, Some("silent"));
+    survivor.sees(60..61, Role::Follower, None);
+    for (other, role) in [(&mut frozen, Role::Follower), (&mut rebooted, Role::Leader)] {
+        other.meets(&survivor);
+        other.sees(60..70, role, None);
+        assert_eq!(other.outages(), ["10..60 silent"]);
+        assert_eq!(other.history().known_since, Some(wall(0).rfc3339_ms()));
+    }
+}
+
+#[test]
+fn a_flapping_cause_takes_few_entries() {
+    let mut a = member("a", 0);
+    for turn in 0..500 {
+        a.sees(turn * 2..turn * 2 + 2, Role::Leader, Some(&turn.to_string()));
+    }
+    assert_eq!(a.outages(), ["0.. 0, 1, 2, 3"]);
+}
+
+#[test]
+fn the_limit_leaves_out_the_oldest_of_each_kind() {
+    let a = member("a", 0);
+    for second in 1..=5 {
+        a.timeline.record_request(wall(second), "alice".to_owned(), second.to_string());
+    }
+    let mut history = proto::History::default();
+    a.timeline.tell(wall(2), 2, &mut history);
+    let commands: Vec<&str> = history.requests.iter().map(|request| request.command.as_str()).collect();
+    assert_eq!((commands, history.entries_left_out), (vec!["5", "4"], 1));
+}
+
+/// The texts have every length up to twice the limit, in characters of one to four bytes.
+#[test]
+fn members_agree_after_any_order_of_exchanges() {
+    for seed in 0..10 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let members = [member("a", 1), member("b", 2), member("c", 3)];
+        for second in 10..150 {
+            let text = ["x", "ü", "🦀"][rng.random_range(0..3)].repeat(rng.random_range(0..800));
+            let at = wall(second - rng.random_range(0..5));
+            members[rng.random_range(0..3)].timeline.record_request(at, "alice".to_owned(), text);
+            if rng.random_bool(0.1) {
+                members[rng.random_range(0..3)].meets(&members[rng.random_range(0..3)]);
+            }
+        }
+        let [a, b, c] = &members;
+        [(a, b), (b, c), (a, b)].into_iter().for_each(|(one, other)| one.meets(other));
+        for other in [b, c] {
+            assert_eq!(
+                (a.timeline.digest(), a.history()),
+                (other.timeline.digest(), other.history()),
+                "{seed}"
+            );
+        }
+        let history = a.history();
+        let oldest = &history.requests.last().unwrap().at;
+        assert!(history.known_since.is_some_and(|since| wall(10).rfc3339_ms() < since && since < *oldest));
+        let request = proto::ForwardRequest {
+            verb: Some(vipd_raft::Verb::Timeline(a.timeline.message())),
+            ..Default::default()
+        };
+        let bytes = prost::Message::encode_to_vec(&request);
+        assert!(bytes.len() > BYTES_MAX / 2);
+        vipd_api::unpack::check::<proto::ForwardRequest>(&bytes).unwrap();
+    }
+}

@@ -5,11 +5,14 @@
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use ring::hmac;
 
-use crate::words;
+use crate::words::Line;
 use vipd_model::GroupId;
 
 /// How many bytes of the HMAC a checksum shows. Two different files have the same checksum once in four billion times.
 const CHECKSUM_BYTES: usize = 4;
+
+/// How much text is hashed at a time. A call for each line would cost more than the hashing itself.
+const BATCH_BYTES: usize = 16 << 10;
 
 /// A hash of the configuration's words. It never leaves the process: whoever knows the rest of a file could use it to test
 /// guesses of a password.
@@ -28,30 +31,38 @@ impl Digest {
 /// hosts.
 pub(crate) struct Hasher {
     context: Context,
-    /// The current line, with one space after each word.
-    line: Vec<u8>,
+    /// The lines that are not hashed yet, with one space after each word.
+    batch: String,
 }
 
 impl Hasher {
     pub(crate) fn new() -> Self {
-        Self { context: Context::new(&SHA256), line: Vec::new() }
+        Self { context: Context::new(&SHA256), batch: String::new() }
     }
 
-    pub(crate) fn line(&mut self, line: &[u8]) {
-        self.line.clear();
-        for word in words::as_written(line) {
+    pub(crate) fn line(&mut self, line: &Line<'_>) {
+        let words = match line.written.as_slice() {
+            [] => return,
             // The address of a runtime socket concerns only its own host, as `health.haproxy_socket` does.
-            let is_socket = self.line == b"stats socket ";
-            self.line.extend_from_slice(if is_socket { b"-" } else { word });
-            self.line.push(b' ');
+            ["stats", "socket", _, options @ ..] => {
+                self.batch.push_str("stats socket - ");
+                options
+            }
+            words => words,
+        };
+        for word in words {
+            self.batch.push_str(word);
+            self.batch.push(' ');
         }
-        if !self.line.is_empty() {
-            self.line.push(b'\n');
-            self.context.update(&self.line);
+        self.batch.push('\n');
+        if self.batch.len() >= BATCH_BYTES {
+            self.context.update(self.batch.as_bytes());
+            self.batch.clear();
         }
     }
 
-    pub(crate) fn finish(self) -> Digest {
+    pub(crate) fn finish(mut self) -> Digest {
+        self.context.update(self.batch.as_bytes());
         let mut bytes = [0; SHA256_OUTPUT_LEN];
         bytes.copy_from_slice(self.context.finish().as_ref());
         Digest(bytes)
@@ -67,7 +78,7 @@ mod tests {
 
     fn checksum(text: &str, cluster: u128) -> String {
         let mut hasher = Hasher::new();
-        text.split('\n').for_each(|line| hasher.line(line.as_bytes()));
+        text.split('\n').for_each(|line| hasher.line(&Line::split(line)));
         hasher.finish().checksum(GroupId(cluster))
     }
 
@@ -96,6 +107,12 @@ mod tests {
         files.extend([FILE.replace("660", "600"), String::new()]);
         let checksums = std::collections::BTreeSet::from_iter(files.iter().map(|file| checksum(file, 1)));
         assert_eq!(checksums.len(), files.len());
+    }
+
+    #[test]
+    fn every_batch_counts() {
+        let long = |first: &str| [first, &FILE.repeat(BATCH_BYTES / 10)].concat();
+        assert_ne!(checksum(&long("a\n"), 1), checksum(&long("b\n"), 1));
     }
 
     /// The expected value is from `openssl dgst`. A release that changes it would warn of every member during an upgrade.

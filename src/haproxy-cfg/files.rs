@@ -2,6 +2,7 @@
 //!
 //! All of that runs without vipd's real-time priority, because a large file would keep the processor from HAProxy.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::path::Path;
@@ -15,6 +16,7 @@ use crate::digest::{Digest, Hasher};
 use crate::doubt::{Doubt, closed_part};
 use crate::launch::{self, Launch};
 use crate::parser::Parser;
+use crate::words::Line;
 use vipd_config::file::Version;
 use vipd_config::root::Root;
 use vipd_model::CheckIntervals;
@@ -182,14 +184,24 @@ fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
 
 fn parse_file(parser: &mut Parser, hasher: &mut Hasher, root: &Root, file: &str) -> io::Result<()> {
     let shown = Root::shown(file);
-    for (index, line) in BufReader::new(root.open(file)?.take(BYTES_MAX)).split(b'\n').enumerate() {
-        if index % LINES_PER_PRIORITY_CHECK == 0 {
+    let mut reader = BufReader::new(root.open(file)?.take(BYTES_MAX));
+    let mut bytes = Vec::new();
+    let mut number = 0;
+    while reader.read_until(b'\n', &mut bytes)? > 0 {
+        if number % LINES_PER_PRIORITY_CHECK == 0 {
             background::lower_priority();
         }
-        let line = line?;
-        let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line);
-        hasher.line(line);
-        parser.line(&shown, index + 1, &String::from_utf8_lossy(line));
+        number += 1;
+        let text = decode(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes));
+        let line = Line::split(&text);
+        hasher.line(&line);
+        parser.line(&shown, number, &line);
+        bytes.clear();
     }
     Ok(())
+}
+
+/// Reads a line that is not UTF-8 as Latin-1, so that each of its bytes counts for the checksum.
+fn decode(line: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(line).map_or_else(|_| line.iter().copied().map(char::from).collect(), Cow::Borrowed)
 }

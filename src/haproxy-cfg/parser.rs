@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::model::either;
 use crate::section::{Kind, Place, Section};
-use crate::words::{self, Variables};
+use crate::words::{self, Line, Variables};
 use crate::{Config, Frontend, Known, Proxy, Settings};
 use vipd_model::NameMapBuilder;
 
@@ -53,7 +53,7 @@ impl Config {
     pub fn parse(file: &str, text: &str) -> Self {
         let mut parser = Parser::new(Variables::new());
         for (number, line) in (1..).zip(text.lines()) {
-            parser.line(file, number, line);
+            parser.line(file, number, &Line::split(line));
         }
         parser.finish()
     }
@@ -66,10 +66,17 @@ impl Parser {
         parser
     }
 
-    pub(crate) fn line(&mut self, file: &str, number: usize, line: &str) {
-        let words = words::split(line, &self.variables);
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        match words.as_slice() {
+    pub(crate) fn line(&mut self, file: &str, number: usize, line: &Line<'_>) {
+        if line.is_plain {
+            self.apply(file, number, &line.written);
+        } else {
+            let words = line.expand(&self.variables);
+            self.apply(file, number, &Vec::from_iter(words.iter().map(String::as_str)));
+        }
+    }
+
+    fn apply(&mut self, file: &str, number: usize, words: &[&str]) {
+        match words {
             [] | [".diag" | ".notice" | ".warning" | ".alert", ..] => {}
             [".if", ..] => {
                 self.depth += 1;
@@ -86,11 +93,11 @@ impl Parser {
             ["backend", arguments @ ..] => self.begin(Kind::Backend, arguments),
             ["listen", arguments @ ..] => self.begin(Kind::Listen, arguments),
             [word, ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, &[]),
-            _ if self.section.kind == Kind::Other => self.global_line(&words),
+            _ if self.section.kind == Kind::Other => self.global_line(words),
             _ => {
                 self.has_stray_line |= self.is_section_in_doubt;
                 let is_conditional = self.depth > 0 || self.is_section_in_doubt;
-                self.section.line(&words, Place { file, number, is_conditional });
+                self.section.line(words, Place { file, number, is_conditional });
             }
         }
     }

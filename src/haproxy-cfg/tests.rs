@@ -39,7 +39,7 @@ fn an_unread_file_may_have_had_defaults() {
     let mut parser = crate::parser::Parser::new([].into());
     parser.skip_file();
     for line in ["backend a", "server a a:1 check", "defaults", "backend b", "server b b:1 check"] {
-        parser.line("second.cfg", 1, line);
+        parser.line("second.cfg", 1, &crate::words::Line::split(line));
     }
     assert_eq!(Vec::from_iter(parser.finish().check_intervals().failure.keys()), ["b"]);
 }

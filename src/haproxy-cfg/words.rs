@@ -12,31 +12,73 @@ pub(crate) type Variables = BTreeMap<String, String>;
 /// How much variables may add to one line. A limit is needed because each `setenv` can multiply the length of a value.
 const EXPANSION_MAX_BYTES: usize = 4096;
 
-/// Returns the words of `line`, without quotes and without the comment.
-pub(crate) fn split(line: &str, variables: &Variables) -> Vec<String> {
+/// The words of a line without its comment, as they are written: with their quotes, escapes and variables.
+pub(crate) struct Line<'a> {
+    pub written: Vec<&'a str>,
+    /// No word has a quote or an escape, so each one means what is written. Nearly all lines are plain.
+    pub is_plain: bool,
+}
+
+impl<'a> Line<'a> {
+    pub(crate) fn split(text: &'a str) -> Self {
+        let mut line = Self { written: Vec::new(), is_plain: true };
+        let mut rest = text.trim_ascii();
+        while !rest.is_empty() && !rest.starts_with('#') {
+            let (word, after) = rest.split_at(line.first_word_length(rest.as_bytes()));
+            line.written.push(word);
+            rest = after.trim_ascii_start();
+        }
+        line
+    }
+
+    fn first_word_length(&mut self, text: &[u8]) -> usize {
+        let mut quote = None;
+        let mut index = 0;
+        while let Some(&byte) = text.get(index) {
+            match (byte, quote) {
+                (b'#' | b' ' | b'\t' | b'\r', None) => return index,
+                (b'"' | b'\'', None) => {
+                    self.is_plain = false;
+                    quote = Some(byte);
+                }
+                (_, Some(open)) if byte == open => quote = None,
+                (b'\\', None | Some(b'"')) => {
+                    self.is_plain = false;
+                    index += 1;
+                }
+                _ => {}
+            }
+            index += 1;
+        }
+        text.len()
+    }
+
+    /// Returns the words without quotes and escapes, and with the values of their variables.
+    pub(crate) fn expand(&self, variables: &Variables) -> Vec<String> {
+        let mut room = EXPANSION_MAX_BYTES;
+        self.written.iter().flat_map(|word| expand_word(word, variables, &mut room)).collect()
+    }
+}
+
+/// A word expands to several if it refers to a list. `room` is how much variables may still add.
+fn expand_word(written: &str, variables: &Variables, room: &mut usize) -> Vec<String> {
     let mut words = Vec::new();
-    let mut word: Option<String> = None;
+    let mut word = Some(String::new());
     let mut quote = None;
-    let mut room = EXPANSION_MAX_BYTES;
-    let mut chars = line.chars();
+    let mut chars = written.chars();
     while let Some(c) = chars.next() {
         match (c, quote) {
-            ('#', None) => break,
-            (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
-            ('"' | '\'', None) => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
+            ('"' | '\'', None) => quote = Some(c),
             (_, Some(open)) if c == open => quote = None,
             ('\\', None | Some('"')) => word.get_or_insert_default().extend(chars.next()),
             ('$', Some('"')) => {
                 let (reference, rest) = split_reference(chars.as_str());
                 chars = rest.chars();
-                let Some(value) = value_of(reference, variables).filter(|value| value.len() <= room) else {
+                let Some(value) = value_of(reference, variables).filter(|value| value.len() <= *room) else {
                     word.get_or_insert_default().extend(["$", reference]);
                     continue;
                 };
-                room -= value.len();
+                *room -= value.len();
                 let is_list = is_list(reference);
                 for c in value.chars() {
                     if is_list && c.is_whitespace() {
@@ -51,31 +93,6 @@ pub(crate) fn split(line: &str, variables: &Variables) -> Vec<String> {
     }
     words.extend(word);
     words
-}
-
-/// Like [`split`], but leaves the quotes, escapes and variables in the words.
-pub(crate) fn as_written(mut line: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        line = line.trim_ascii();
-        let (word, rest) = line.split_at(first_word_length(line));
-        line = rest;
-        (!word.is_empty()).then_some(word)
-    })
-}
-
-fn first_word_length(text: &[u8]) -> usize {
-    let mut quote = None;
-    let mut bytes = text.iter().copied().enumerate();
-    while let Some((index, byte)) = bytes.next() {
-        match (byte, quote) {
-            (b'#' | b' ' | b'\t' | b'\r', None) => return index,
-            (b'"' | b'\'', None) => quote = Some(byte),
-            (_, Some(open)) if byte == open => quote = None,
-            (b'\\', None | Some(b'"')) => _ = bytes.next(),
-            _ => {}
-        }
-    }
-    text.len()
 }
 
 /// Splits the text after a `$` into the reference, with its braces, and the rest.

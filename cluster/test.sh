@@ -26,7 +26,7 @@ source cluster/scripts/targets.sh
 # A test may use only the tools of its own tier (tests/common/tool.rs).
 DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container
     dpkg-dev promtool awscli)
-RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh released)
+RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh newest-haproxy released)
 
 step_tools() {
     if ((EUID != 0)); then
@@ -93,7 +93,6 @@ step_slow-e2e() {
 step_newest-haproxy() {
     local tests failure=0
     prepare_lab
-    setup newest-haproxy
     PATH="$(setup_tools_dir)/newest-haproxy/bin:$PATH"
     haproxy -v
     RUST_TEST_THREADS=4 run_tests --test health || failure=1

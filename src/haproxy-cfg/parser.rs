@@ -9,11 +9,11 @@ use crate::words::{self, Line, Variables};
 use crate::{Config, Frontend, Known, Proxy, Settings};
 use vipd_model::NameMapBuilder;
 
-/// The sections that are no proxies. Some have `bind` and `server` lines, which are not for clients.
+/// The sections that are no proxies, in all versions from 2.4 on. A test compares them with the newest HAProxy's.
 #[rustfmt::skip]
-const OTHER_SECTIONS: [&str; 15] = [
-    "acme", "cache", "crt-store", "fcgi-app", "global", "healthcheck", "http-errors", "log-forward", "log-profile", "mailers",
-    "peers", "program", "resolvers", "ring", "traces",
+const OTHER_SECTIONS: [&str; 19] = [
+    "acme", "cache", "crt-store", "fcgi-app", "global", "healthcheck", "http-errors", "http-hardening", "log-forward",
+    "log-profile", "loggers", "mailers", "namespace_list", "peers", "program", "resolvers", "ring", "traces", "userlist",
 ];
 
 #[derive(Default)]

@@ -62,6 +62,8 @@ impl Section {
             ["default_backend", name] => {
                 settings.default_backend = known(name).map(|name| Some(name.to_owned()))
             }
+            // A named set (HAProxy 3.5) concerns only the servers that refer to it by `from`.
+            ["default-server", "name", ..] => {}
             ["default-server", options @ ..] => settings.default_server.apply(options),
             ["server", name, _, options @ ..] | ["server-template", name, _, _, options @ ..] => {
                 self.add_server(name, options);

@@ -62,6 +62,10 @@ impl Server {
     }
 
     pub(crate) fn apply(&mut self, options: &[&str]) {
+        // `from` (HAProxy 3.5) replaces all options with those of another server, which vipd does not look up.
+        if options.first() == Some(&"from") {
+            *self = Self::default();
+        }
         let mut words = options.iter().copied();
         // The word after an option that is not listed here may be its value.
         let mut may_be_value = false;

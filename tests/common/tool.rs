@@ -17,6 +17,7 @@ const TOOLS: &[(&str, &str, Place)] = &[
     ("haproxy", "haproxy", Place::System),
     ("keepalived", "keepalived", Place::System),
     ("moto-python", "moto", Place::Cache("moto/bin/python")),
+    ("newest-haproxy", "newest-haproxy", Place::Cache("tools/newest-haproxy/bin/haproxy")),
     ("openssh", "openssh", Place::Cache("tools/openssh.tar")),
     ("prometheus", "promtool", Place::Cache("tools/bin/prometheus")),
     ("prometheus-blackbox-exporter", "promtool", Place::Cache("tools/bin/prometheus-blackbox-exporter")),

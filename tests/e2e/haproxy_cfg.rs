@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use vipd_haproxy_cfg::Config;
+use vipd_testkit::tool::tool;
 
-use crate::harness::lab::{BOUND, until};
+use crate::harness::lab::{BOUND, text, until};
+
+/// No section has a longer name.
+const SECTION_NAME_MAX: usize = 32;
 
 /// A row of `show stat`, by the names of its columns.
 type Row = BTreeMap<String, String>;
@@ -100,4 +105,38 @@ fn the_model_agrees_with_haproxy_on_the_example() {
     let example = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
     let lines = example.lines().filter(|line| !line.contains("/run/haproxy") && !line.contains("maxconn"));
     assert_agree(&Vec::from_iter(lines).join("\n"), &[]);
+}
+
+/// Returns the sections that `haproxy` knows. No option lists them, but their names are among the program's strings, and its dump of
+/// a file indents every line that begins no section.
+fn sections_of(haproxy: &Path) -> BTreeSet<String> {
+    let program = std::fs::read(haproxy).unwrap();
+    let is_of_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    let mut candidates = BTreeSet::new();
+    for string in program.split(|byte| *byte == 0) {
+        // The linker may store a string as the end of a longer one.
+        let length = string.iter().rev().take(SECTION_NAME_MAX).take_while(|byte| is_of_name(byte)).count();
+        candidates.extend((1..=length).map(|length| &string[string.len() - length..]));
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, [Vec::from_iter(candidates).join(&b'\n'), vec![b'\n']].concat()).unwrap();
+    let dump = Command::new(haproxy).args(["-dC0", "-f"]).arg(file.path()).output().unwrap();
+    assert!(dump.status.success(), "{}", text(&dump.stderr));
+    text(&dump.stdout)
+        .lines()
+        .filter(|line| !line.starts_with('\t'))
+        .map(|line| line.trim().to_owned())
+        .collect()
+}
+
+#[test]
+#[ignore = "release: it needs the newest HAProxy"]
+fn the_parser_knows_every_section_of_the_newest_haproxy() {
+    let mut sections = sections_of(&tool("newest-haproxy"));
+    assert!(["backend", "global", "userlist"].iter().all(|name| sections.contains(*name)), "{sections:?}");
+    sections.retain(|name| {
+        let model = Config::parse("haproxy.cfg", &format!("backend first\n{name} second\nserver one a:1"));
+        !model.backend("first").unwrap().servers.is_empty()
+    });
+    assert!(sections.is_empty(), "add {sections:?} to OTHER_SECTIONS in src/haproxy-cfg/parser.rs");
 }

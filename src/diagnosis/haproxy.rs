@@ -50,11 +50,12 @@ pub fn bind_for_ports(
     service_ports: &BTreeSet<u16>,
 ) -> Vec<Finding> {
     let Files { config, unread, .. } = &*files::read(root);
+    let knows_all_binds = unread.is_empty() && !config.has_unknown_binds;
     let judge = |vip: &Vip| {
         let listeners = Listeners::new(*vip, vips, config.binds(), network);
-        let is_refused = listeners.is_refused(service_ports, unread.is_empty());
+        let is_refused = listeners.is_refused(service_ports, knows_all_binds);
         let nonlocal_bind = binds_foreign_addresses(root, *vip);
-        let found = listeners.judge(nonlocal_bind, service_ports, is_refused, unread.is_empty());
+        let found = listeners.judge(nonlocal_bind, service_ports, is_refused, knows_all_binds);
         if is_refused { found.blocking(Blocked::Address(*vip)) } else { found }
     };
     vips.iter().map(judge).collect()
@@ -69,6 +70,9 @@ pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto:
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
     let files = files::read(root);
+    if files.config.has_unknown_binds {
+        return None;
+    }
     let ports = files.config.binds().filter(|bind| bind.is_public()).map(|bind| bind.ports.clone());
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
@@ -78,7 +82,8 @@ pub fn sockets(root: &Root) -> Vec<String> {
     files::read(root).config.sockets.clone()
 }
 
-/// Reads what HAProxy's configuration says about the service. Leaves out the `bind` lines whose ports are unknown.
+/// Reads what HAProxy's configuration says about the service. Leaves out the `bind` lines whose ports are unknown. Also leaves out
+/// `log-forward`: its ports are probed, and so can move clients, only if they are declared.
 pub fn service_file(root: &Root) -> service::File {
     let files = files::read(root);
     let mut binds = Vec::new();
@@ -169,7 +174,7 @@ impl<'a> Listeners<'a> {
 
     /// Returns true if the sockets show that all clients of the VIP are refused: HAProxy listens on a port for clients, but on
     /// none for this VIP. Without any such socket, HAProxy may be serving behind NAT, as in a container.
-    fn is_refused(&self, service_ports: &BTreeSet<u16>, are_all_files_read: bool) -> bool {
+    fn is_refused(&self, service_ports: &BTreeSet<u16>, knows_all_binds: bool) -> bool {
         let lines = || self.binds.iter().filter(|bind| is_wanted(bind, service_ports));
         let is_haproxys = |socket: &Listener| lines().any(|bind| bind.has_port(socket.address.port()));
         if !self.network.listeners.iter().any(is_haproxys) {
@@ -178,7 +183,7 @@ impl<'a> Listeners<'a> {
         if service_ports.is_empty() {
             // If all lines are bound elsewhere, whatever listens for the VIP is another program.
             return self.answered.is_empty()
-                || (are_all_files_read && lines().all(|bind| self.is_bound_elsewhere(bind)));
+                || (knows_all_binds && lines().all(|bind| self.is_bound_elsewhere(bind)));
         }
         // A socket on the VIP itself is meant for clients, even if its port is not declared.
         !self.serving().any(|socket| {
@@ -240,7 +245,7 @@ impl<'a> Listeners<'a> {
         nonlocal_bind: bool,
         service_ports: &BTreeSet<u16>,
         is_refused: bool,
-        are_all_files_read: bool,
+        knows_all_binds: bool,
     ) -> Finding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
@@ -258,8 +263,8 @@ impl<'a> Listeners<'a> {
         let Some(first) = good.first() else {
             return match self.serving().find(|socket| socket.address.ip() == vip.ip()) {
                 Some(socket) if self.binds.is_empty() && !nonlocal_bind => bound_here(vip, socket.address),
-                Some(_) | None if are_all_files_read => self.by_others(),
-                Some(_) | None => self.by_unread_lines(),
+                Some(_) | None if knows_all_binds => self.by_others(),
+                Some(_) | None => self.by_unknown_lines(),
             };
         };
         let ports: BTreeSet<u16> = good.iter().filter_map(|bind| bind.ports.clone()).flatten().collect();
@@ -357,8 +362,9 @@ impl<'a> Listeners<'a> {
         Finding::new(Level::Fail, CHECK, format!("nobody listens for {vip}: {lines}"), why, how)
     }
 
-    /// The `bind` lines of the sockets may be in a file that vipd has not read. The check `haproxy-files` warns of that.
-    fn by_unread_lines(&self) -> Finding {
+    /// HAProxy may have inherited the sockets, or have their `bind` lines in a file that vipd has not read. The check `haproxy-files`
+    /// warns of such a file.
+    fn by_unknown_lines(&self) -> Finding {
         let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
         Finding::ok(
             CHECK,

@@ -1,12 +1,10 @@
-//! Reads a `bind` line (HAProxy's manual, "Address formats" and "Bind options").
+//! Reads `bind` lines (HAProxy's manual, "Bind options").
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use crate::Known;
-
-/// The prefixes that may precede the `@` in a TCP address.
-const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
+use crate::address::Address;
 
 /// A TCP address in a `bind` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,22 +21,39 @@ pub struct Bind {
     pub is_conditional: bool,
 }
 
-impl Bind {
-    /// Leaves out a line with `namespace`, because a socket in another network namespace never receives the VIP's packets.
-    pub(crate) fn parse(place: &str, addresses: &str, options: &[&str], is_conditional: bool) -> Vec<Self> {
-        if options.contains(&"namespace") {
-            return Vec::new();
-        }
-        let (transparent, may_speak_http2) = (options.contains(&"transparent"), may_speak_http2(options));
-        let mut binds = Vec::new();
-        for address in addresses.split(',') {
-            let Some((ip, ports)) = tcp_address(address) else { continue };
-            let (place, address) = (place.to_owned(), address.to_owned());
-            binds.push(Self { place, address, ip, ports, transparent, may_speak_http2, is_conditional });
-        }
-        binds
-    }
+/// The `bind` lines of a section.
+#[derive(Default)]
+pub(crate) struct Binds {
+    pub tcp: Vec<Bind>,
+    /// One of their addresses may be any socket.
+    pub has_unknown: bool,
+}
 
+impl Binds {
+    /// Leaves out a line with `namespace`, because a socket in another network namespace never receives the VIP's packets.
+    pub(crate) fn add(&mut self, place: &str, addresses: &str, options: &[&str], is_conditional: bool) {
+        if options.contains(&"namespace") {
+            return;
+        }
+        for address in addresses.split(',') {
+            match Address::parse(address) {
+                Address::Tcp { ip, ports } => self.tcp.push(Bind {
+                    place: place.to_owned(),
+                    address: address.to_owned(),
+                    ip,
+                    ports,
+                    transparent: options.contains(&"transparent"),
+                    may_speak_http2: may_speak_http2(options),
+                    is_conditional,
+                }),
+                Address::NotTcp => {}
+                Address::Unknown => self.has_unknown = true,
+            }
+        }
+    }
+}
+
+impl Bind {
     pub fn has_port(&self, port: u16) -> bool {
         self.ports.as_ref().is_some_and(|ports| ports.contains(&port))
     }
@@ -52,23 +67,4 @@ impl Bind {
 fn may_speak_http2(options: &[&str]) -> bool {
     let names_it = options.iter().any(|word| word.split(',').any(|protocol| protocol == "h2"));
     names_it || (options.contains(&"ssl") && !options.contains(&"alpn") && !options.contains(&"no-alpn"))
-}
-
-/// Returns `None` for Unix sockets, inherited file descriptors and QUIC.
-fn tcp_address(address: &str) -> Option<(Known<IpAddr>, Known<RangeInclusive<u16>>)> {
-    let (prefix, plain) = address.split_once('@').unwrap_or(("", address));
-    if plain.starts_with('/') || !TCP_PREFIXES.contains(&prefix.trim_start_matches("stream+")) {
-        return None;
-    }
-    let Some((host, ports)) = plain.rsplit_once(':') else {
-        return plain.contains('$').then_some((None, None));
-    };
-    let ip = match host.trim_start_matches('[').trim_end_matches(']') {
-        "" | "*" if prefix.ends_with('6') => Some(Ipv6Addr::UNSPECIFIED.into()),
-        "" | "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
-        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-        host => host.parse().ok().map(|ip: IpAddr| ip.to_canonical()),
-    };
-    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    Some((ip, first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last)))
 }

@@ -165,6 +165,7 @@ fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
         return Files { unread, is_too_large: true, ..Files::default() };
     }
     let mut parser = Parser::new(launch.variables.clone());
+    launch.master_sockets.iter().for_each(|address| parser.add_control_addresses(address));
     let mut hasher = Hasher::new();
     let mut files = Files::default();
     for file in &launch.files {

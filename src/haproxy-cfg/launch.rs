@@ -16,6 +16,8 @@ pub(crate) struct Launch {
     pub arguments: Vec<String>,
     /// The configuration files, in the order in which HAProxy reads them.
     pub files: Vec<String>,
+    /// The addresses of the master process's sockets.
+    pub master_sockets: Vec<String>,
     pub variables: Variables,
     /// Why HAProxy may have other files or variables than these. They are then still the best source of advice.
     pub doubt: Option<Doubt>,
@@ -29,11 +31,12 @@ pub(crate) fn find(root: &Root) -> Launch {
 
 pub(crate) fn of_unit(root: &Root) -> Launch {
     let Unit { command, variables, doubt } = Unit::read(root);
-    Launch::new(root, &paths(command.iter().map(String::as_str)), variables, doubt)
+    Launch::new(root, CommandLine::parse(command.iter().map(String::as_str)), variables, doubt)
 }
 
 impl Launch {
-    fn new(root: &Root, paths: &[String], variables: Variables, mut doubt: Option<Doubt>) -> Self {
+    fn new(root: &Root, command: CommandLine, variables: Variables, mut doubt: Option<Doubt>) -> Self {
+        let CommandLine { paths, master_sockets } = command;
         if paths.is_empty() || !paths.iter().all(|path| path.starts_with('/')) {
             doubt.get_or_insert(Doubt::Guessed);
         }
@@ -42,7 +45,7 @@ impl Launch {
             arguments.push("etc/haproxy/haproxy.cfg".to_owned());
         }
         let files = arguments.iter().flat_map(|argument| files_behind(root, argument)).collect();
-        Self { arguments, files, variables, doubt }
+        Self { arguments, files, master_sockets, variables, doubt }
     }
 }
 
@@ -67,18 +70,18 @@ pub(crate) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
         let program = line.split('\0').next()?.rsplit('/').next()?;
         let is_ours = program == "haproxy" && root.link(&format!("proc/{pid}/ns/net")) == own;
         let only_checks = line.split('\0').any(|word| word == "-c");
-        (is_ours && !only_checks).then(|| (paths(line.split_terminator('\0')), pid))
+        (is_ours && !only_checks).then(|| (CommandLine::parse(line.split_terminator('\0')), pid))
     });
-    let mut haproxys: Vec<_> = haproxys.filter(|(paths, _)| !paths.is_empty()).collect();
+    let mut haproxys: Vec<_> = haproxys.filter(|(command, _)| !command.paths.is_empty()).collect();
     haproxys.sort_by_cached_key(|(_, pid)| start_time(root, pid));
-    haproxys.clone().into_iter().rev().map(move |(paths, pid)| {
+    haproxys.clone().into_iter().rev().map(move |(command, pid)| {
         let environment = root.read(&format!("proc/{pid}/environ")).unwrap_or_default();
         let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         // A worker may be in its chroot, so its master has to be asked too.
-        let mut family = haproxys.iter().filter(|(others, _)| *others == paths);
-        let is_contained = family.any(|(_, pid)| sees_other_files(root, pid, &paths));
-        Launch::new(root, &paths, variables, is_contained.then_some(Doubt::Guessed))
+        let mut family = haproxys.iter().filter(|(others, _)| others.paths == command.paths);
+        let is_contained = family.any(|(_, pid)| sees_other_files(root, pid, &command.paths));
+        Launch::new(root, command, variables, is_contained.then_some(Doubt::Guessed))
     })
 }
 
@@ -99,15 +102,29 @@ fn start_time(root: &Root, pid: &str) -> Option<u64> {
     stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()
 }
 
-/// The files and directories that a command line passes with `-f`, or after `--`.
-fn paths<'a>(mut words: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut paths = Vec::new();
-    while let Some(word) = words.next() {
-        match word {
-            "-f" => paths.extend(words.next().map(str::to_owned)),
-            "--" => paths.extend(words.by_ref().map(str::to_owned)),
-            _ => {}
+#[derive(Clone, Default)]
+struct CommandLine {
+    /// The files and directories behind `-f`, or after `--`.
+    paths: Vec<String>,
+    /// The addresses behind `-S`.
+    master_sockets: Vec<String>,
+}
+
+impl CommandLine {
+    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Self {
+        let mut command = Self::default();
+        while let Some(word) = words.next() {
+            match word {
+                "-f" => command.paths.extend(words.next().map(str::to_owned)),
+                "--" => command.paths.extend(words.by_ref().map(str::to_owned)),
+                "-S" => {
+                    // The socket's options follow its address, after commas.
+                    let address = words.next().and_then(|socket| socket.split(',').next());
+                    command.master_sockets.extend(address.map(str::to_owned));
+                }
+                _ => {}
+            }
         }
+        command
     }
-    paths
 }

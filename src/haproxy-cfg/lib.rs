@@ -9,6 +9,7 @@
 
 #![warn(unreachable_pub)]
 
+mod address;
 mod bind;
 mod digest;
 mod doubt;

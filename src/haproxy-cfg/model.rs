@@ -1,6 +1,7 @@
 //! The sections of HAProxy's configuration, as far as vipd depends on them.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,12 @@ pub struct Config {
     pub frontends: Vec<Frontend>,
     /// The `backend` and `listen` sections. A backend is unknown if two branches define it differently.
     pub backends: NameMap<Known<Arc<Proxy>>>,
+    /// The `bind` lines of the `log-forward` sections.
+    pub(crate) log_binds: Vec<Bind>,
+    /// HAProxy may accept clients on more ports than [`Config::binds`] has, as with `bind fd@3`.
+    pub has_unknown_binds: bool,
+    /// The ports of the runtime sockets, of the master's socket and of the peers.
+    pub(crate) control_ports: Vec<Known<RangeInclusive<u16>>>,
     /// The paths of the runtime sockets.
     pub sockets: Vec<String>,
     /// `max-spread-checks`, if it is certainly set.
@@ -112,8 +119,15 @@ impl Config {
         self.backends.get(name)?.as_deref()
     }
 
+    /// The addresses on which HAProxy accepts clients.
     pub fn binds(&self) -> impl Iterator<Item = &Bind> {
-        self.frontends.iter().flat_map(|frontend| &frontend.binds)
+        self.frontends.iter().flat_map(|frontend| &frontend.binds).chain(&self.log_binds)
+    }
+
+    /// Returns false only if a socket that listens on this TCP port cannot be HAProxy's.
+    pub fn may_listen_on(&self, port: u16) -> bool {
+        let mut all = self.binds().map(|bind| &bind.ports).chain(&self.control_ports);
+        self.has_unknown_binds || all.any(|ports| ports.as_ref().is_none_or(|ports| ports.contains(&port)))
     }
 
     /// The frontends that do more than show statistics or health.

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use crate::address::Address;
+use crate::bind::Binds;
 use crate::model::either;
 use crate::section::{Kind, Place, Section};
 use crate::words::{self, Line, Variables};
 use crate::{Config, Frontend, Known, Proxy, Settings};
 use vipd_model::NameMapBuilder;
 
-/// The sections that are no proxies, in all versions from 2.4 on. A test compares them with the newest HAProxy's.
+/// The sections that have no clients, in all versions from 2.4 on. A test compares them with the newest HAProxy's.
 #[rustfmt::skip]
-const OTHER_SECTIONS: [&str; 19] = [
-    "acme", "cache", "crt-store", "fcgi-app", "global", "healthcheck", "http-errors", "http-hardening", "log-forward",
-    "log-profile", "loggers", "mailers", "namespace_list", "peers", "program", "resolvers", "ring", "traces", "userlist",
+const OTHER_SECTIONS: [&str; 18] = [
+    "acme", "cache", "crt-store", "fcgi-app", "global", "healthcheck", "http-errors", "http-hardening", "log-profile",
+    "loggers", "mailers", "namespace_list", "peers", "program", "resolvers", "ring", "traces", "userlist",
 ];
 
 #[derive(Default)]
@@ -92,10 +94,11 @@ impl Parser {
             ["frontend", arguments @ ..] => self.begin(Kind::Frontend, arguments),
             ["backend", arguments @ ..] => self.begin(Kind::Backend, arguments),
             ["listen", arguments @ ..] => self.begin(Kind::Listen, arguments),
+            ["log-forward", ..] => self.begin(Kind::LogForward, &[]),
             [word, ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, &[]),
-            _ if self.section.kind == Kind::Other => self.global_line(words),
+            _ if self.section.kind == Kind::Other => self.other_line(words),
             _ => {
-                self.has_stray_line |= self.is_section_in_doubt;
+                self.has_stray_line |= self.is_section_in_doubt && self.section.kind != Kind::LogForward;
                 let is_conditional = self.depth > 0 || self.is_section_in_doubt;
                 self.section.line(words, Place { file, number, is_conditional });
             }
@@ -120,7 +123,19 @@ impl Parser {
         self.config
     }
 
-    fn global_line(&mut self, words: &[&str]) {
+    /// Notes the `addresses` on which HAProxy may listen for its operators or its peers.
+    pub(crate) fn add_control_addresses(&mut self, addresses: &str) {
+        for address in addresses.split(',') {
+            match Address::parse(address) {
+                Address::Tcp { ports, .. } => self.config.control_ports.push(ports),
+                Address::Unknown => self.config.control_ports.push(None),
+                Address::NotTcp => {}
+            }
+        }
+    }
+
+    /// Applies a line of one of the [`OTHER_SECTIONS`].
+    fn other_line(&mut self, words: &[&str]) {
         match words {
             ["presetenv", name, _] if self.variables.contains_key(*name) => {}
             ["setenv" | "presetenv", name, value] => {
@@ -134,7 +149,10 @@ impl Parser {
             ["stats", "socket", address, ..] => {
                 let path = address.trim_prefix("unix@");
                 self.config.sockets.extend(path.starts_with('/').then(|| path.to_owned()));
+                self.add_control_addresses(address);
             }
+            // HAProxy listens on the address of the `peer` that has its own name, which the files need not tell.
+            ["bind", addresses, ..] | ["peer", _, addresses, ..] => self.add_control_addresses(addresses),
             _ => {}
         }
     }
@@ -176,23 +194,35 @@ impl Parser {
     }
 
     fn end_section(&mut self) {
-        let Section { kind, name, mut proxy, mut binds, is_conditional, .. } =
-            std::mem::take(&mut self.section);
+        let Section { kind, name, mut proxy, binds, is_conditional, .. } = std::mem::take(&mut self.section);
         // The section ends inside these blocks, so HAProxy may not have taken the branch that leads here.
         for block in self.blocks.drain(..) {
             proxy.settings =
                 proxy.settings.either(&block.before).either(block.after.as_ref().unwrap_or(&block.before));
         }
-        if kind == Kind::Defaults {
-            self.add_defaults(name, proxy.settings, is_conditional);
-            return;
+        match kind {
+            Kind::Defaults => self.add_defaults(name, proxy.settings, is_conditional),
+            Kind::Frontend | Kind::Backend | Kind::Listen => self.add_proxy(kind, name, proxy, binds),
+            Kind::LogForward => {
+                self.config.has_unknown_binds |= binds.has_unknown;
+                self.config.log_binds.extend(binds.tcp);
+            }
+            Kind::Other => {}
         }
+    }
+
+    fn add_proxy(&mut self, kind: Kind, name: String, proxy: Proxy, binds: Binds) {
         let proxy = self.shared(proxy);
-        if matches!(kind, Kind::Backend | Kind::Listen) {
+        if kind != Kind::Frontend {
             self.backends.push(&name, Some(Arc::clone(&proxy)));
         }
         let is_enabled = proxy.settings.is_enabled;
-        if matches!(kind, Kind::Frontend | Kind::Listen) && is_enabled != Some(false) && !binds.is_empty() {
+        if kind == Kind::Backend || is_enabled == Some(false) {
+            return;
+        }
+        self.config.has_unknown_binds |= binds.has_unknown;
+        let mut binds = binds.tcp;
+        if !binds.is_empty() {
             binds.iter_mut().for_each(|bind| bind.is_conditional |= is_enabled.is_none());
             self.config.frontends.push(Frontend { name, binds, proxy });
         }

@@ -1,11 +1,12 @@
-//! Applies the lines of one `defaults`, `frontend`, `backend` or `listen` section.
+//! Applies the lines of one `defaults`, `frontend`, `backend`, `listen` or `log-forward` section.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::Proxy;
+use crate::bind::Binds;
 use crate::rules::{self, Fallback, Page, Test};
 use crate::words::{known, time};
-use crate::{Bind, Proxy};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Kind {
@@ -14,6 +15,7 @@ pub(crate) enum Kind {
     Frontend,
     Backend,
     Listen,
+    LogForward,
     Other,
 }
 
@@ -22,7 +24,7 @@ pub(crate) struct Section {
     pub kind: Kind,
     pub name: String,
     pub proxy: Proxy,
-    pub binds: Vec<Bind>,
+    pub binds: Binds,
     /// Its header is inside a `.if`.
     pub is_conditional: bool,
     pub acls: BTreeMap<String, Test>,
@@ -69,7 +71,7 @@ impl Section {
                 self.add_server(name, options);
             }
             ["bind", addresses, options @ ..] => {
-                self.binds.extend(Bind::parse(&place.shown(), addresses, options, place.is_conditional));
+                self.binds.add(&place.shown(), addresses, options, place.is_conditional);
             }
             ["acl", name, test @ ..] => {
                 self.acls.extend(Test::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));

@@ -35,6 +35,31 @@ fn only_a_status_page_is_no_service() {
 }
 
 #[test]
+fn a_port_is_haproxys_in_every_kind_of_line() {
+    for (text, may_listen) in [
+        ("log-forward lines; bind :81", true),
+        ("log-forward lines; bind fd@3", true),
+        ("peers others; bind :81", true),
+        ("peers others; peer az-a 10.0.1.10:81", true),
+        ("global; stats socket ipv4@:81 level user", true),
+        ("global; stats socket fd@3", true),
+        ("listen web; bind fd@3", true),
+        ("listen web; bind ip@:81", true),
+        ("listen web; bind \"$ADDRESS\"", true),
+        ("listen web; bind fd@3; disabled", false),
+        (
+            "listen web; bind :80,/run/a:81,abnsz@b:81,uxst@c,quic4@:81,dgram+ip@:81,sockpair@3,rhttp@a/b",
+            false,
+        ),
+        ("log-forward lines; dgram-bind :81; ring lines; server store a:81", false),
+        ("peers others; bind :80; server az-b 10.0.2.10:81", false),
+        ("global; stats socket \"${RUN}/admin.sock\"; stats socket :80", false),
+    ] {
+        assert_eq!(parse(text).may_listen_on(81), may_listen, "{text}");
+    }
+}
+
+#[test]
 fn an_unread_file_may_have_had_defaults() {
     let mut parser = crate::parser::Parser::new([].into());
     parser.skip_file();

@@ -61,8 +61,7 @@ fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
     (rows, ports.collect())
 }
 
-/// `other_ports` are those that HAProxy binds outside of its frontends.
-fn assert_agree(text: &str, other_ports: &[u16]) {
+fn assert_agree(text: &str) {
     let (model, (rows, ports)) = (Config::parse("haproxy.cfg", text), run(text));
     let modes = |kind: &str| -> BTreeMap<&str, Option<bool>> {
         let of_kind = rows.iter().filter(|row| row["svname"] == kind);
@@ -73,8 +72,7 @@ fn assert_agree(text: &str, other_ports: &[u16]) {
     assert_eq!(BTreeMap::from_iter(frontends), modes("FRONTEND"));
     let backends = model.backends.keys().map(|name| (name, model.backend(name).unwrap().settings.is_http));
     assert_eq!(BTreeMap::from_iter(backends), modes("BACKEND"));
-    let bound = model.binds().flat_map(|bind| bind.ports.clone().unwrap());
-    assert_eq!(BTreeSet::from_iter(bound.chain(other_ports.iter().copied())), ports);
+    assert_eq!(BTreeSet::from_iter((0..=u16::MAX).filter(|port| model.may_listen_on(*port))), ports);
 
     for name in model.backends.keys() {
         let reported =
@@ -97,14 +95,14 @@ fn assert_agree(text: &str, other_ports: &[u16]) {
 
 #[test]
 fn the_model_agrees_with_haproxy_on_every_spelling() {
-    assert_agree(include_str!("../fuzz/seeds/spellings.cfg"), &[8086]);
+    assert_agree(include_str!("../fuzz/seeds/spellings.cfg"));
 }
 
 #[test]
 fn the_model_agrees_with_haproxy_on_the_example() {
     let example = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
     let lines = example.lines().filter(|line| !line.contains("/run/haproxy") && !line.contains("maxconn"));
-    assert_agree(&Vec::from_iter(lines).join("\n"), &[]);
+    assert_agree(&Vec::from_iter(lines).join("\n"));
 }
 
 /// Returns the sections that `haproxy` knows. No option lists them, but their names are among the program's strings, and its dump of

@@ -11,14 +11,12 @@ use vipd_net::survey::Network;
 
 pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> Option<Finding> {
     let Files { config, unread, .. } = &*files::read_beside(root, health.haproxy_socket.as_deref());
-    if !unread.is_empty() || config.frontends.is_empty() || config.binds().any(|bind| bind.ports.is_none()) {
+    if !unread.is_empty() || config.binds().next().is_none() {
         return None;
     }
     let is_checked = |port: u16| health.tcp.iter().any(|address| address.ends_with(&format!(":{port}")));
     let is_foreign = |port: &u16| {
-        health.service_ports.contains(port)
-            && !config.binds().any(|bind| bind.has_port(*port))
-            && !is_checked(*port)
+        health.service_ports.contains(port) && !config.may_listen_on(*port) && !is_checked(*port)
     };
     let listening = network.listeners.iter().map(|socket| socket.address.port());
     let foreign: BTreeSet<u16> = listening.filter(is_foreign).collect();

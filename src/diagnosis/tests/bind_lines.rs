@@ -171,4 +171,26 @@ fn a_declared_port_of_another_process_needs_a_check() {
         find(&web_host(" bind \"$LISTEN\"", &["0.0.0.0:1443"]), "").is_none(),
         "a bind line may have the port"
     );
+    assert!(find(&web_host("log-forward lines\n bind :1443", &["0.0.0.0:1443"]), "").is_none());
+    let with_master_socket = |address: &str| {
+        let command = format!("haproxy\0-S\0{address},level,user\0-f\0/etc/haproxy/haproxy.cfg\0");
+        find(&web_host("", &["0.0.0.0:1443"]).with("proc/7/cmdline", &command), "")
+    };
+    assert!(with_master_socket("*:1443").is_none() && with_master_socket("/run/master.sock").is_some());
+}
+
+#[test]
+fn a_syslog_port_is_haproxys_but_is_not_probed() {
+    let host = haproxy_host("log-forward lines\n bind :514", &["0.0.0.0:514"]);
+    assert!(check_bind(&host).finding.contains("binds :514"), "{:?}", check_bind(&host));
+    assert_eq!(haproxy::ports(&host.root()).unwrap().pop(), Some(514..=514));
+    assert_eq!(haproxy::service_file(&host.root()).binds, []);
+}
+
+#[test]
+fn an_inherited_socket_may_have_any_port() {
+    let host = haproxy_host("bind fd@3\nlisten stats\n bind 10.0.1.10:81", &["0.0.0.0:80", "10.0.1.10:81"]);
+    let found = check_bind(&host);
+    assert!(found.level == Level::Ok && found.blocks.is_none(), "{found:?}");
+    assert_eq!(haproxy::ports(&host.root()), None);
 }

@@ -35,6 +35,7 @@ fn the_slowest_check_that_shows_a_failure_counts() {
         ("default-server from be:other; server a a:80 check", None),
         ("server a a:80 check cookie from", Some(2_000)),
         ("server a a:80 check; .if a; listen stats; .endif; userlist admins; user ann", Some(2_000)),
+        ("server a a:80 check; .if a; log-forward lines; .endif; maxconn 9", Some(2_000)),
         (".if a; default-server inter 9s; .endif; server a a:80 check", Some(9_000)),
         (".if a; default-server check; .endif; server a a:80", None),
         (".if a; server a a:80 check inter 9s; .else; server a a:80 check; .endif", Some(9_000)),

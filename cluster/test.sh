@@ -98,7 +98,7 @@ step_newest-haproxy() {
     RUST_TEST_THREADS=4 run_tests --test health || failure=1
     # run-tests.sh accepts only whole names.
     mapfile -t tests < <(run_tests --test e2e -- --list |
-        sed -nE 's/^((declared_services|haproxy|haproxy_busy|haproxy_cfg|load_balancer|recipes|verdict)::.*): test$/\1/p')
+        sed -nE 's/^((declared_services|haproxy|haproxy_busy|haproxy_cfg|haproxy_pages|load_balancer|recipes|verdict)::.*): test$/\1/p')
     run_e2e -- "${tests[@]}"
     return "$failure"
 }

@@ -9,6 +9,7 @@
 
 mod foreign_ports;
 mod loaded;
+mod pages;
 mod settings;
 
 use std::collections::BTreeSet;

@@ -1,12 +1,15 @@
 //! The sections of HAProxy's configuration, as far as vipd depends on them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Bind, Fallback, Server};
+use crate::{Bind, Fallback, Response, Server};
 use vipd_model::NameMap;
+
+/// Each section copies the pages of its `defaults`, so their number needs a limit. Real files have one or two.
+const PAGES_503_MAX: usize = 8;
 
 /// A value, or `None` if it depends on a `.if`, on an unknown variable, or on a file that was not read.
 pub type Known<T> = Option<T>;
@@ -34,6 +37,8 @@ pub struct Config {
     pub(crate) control_ports: Vec<Known<RangeInclusive<u16>>>,
     /// The paths of the runtime sockets.
     pub sockets: Vec<String>,
+    /// The 503 page of each `http-errors` section that has one.
+    pub(crate) shared_pages: BTreeMap<String, Response>,
     /// `max-spread-checks`, if it is certainly set.
     pub max_spread: Option<Duration>,
 }
@@ -73,10 +78,16 @@ pub struct Settings {
     pub keepalive_idle: Known<Option<Duration>>,
     /// The checks go beyond a TCP handshake.
     pub has_protocol_check: Known<bool>,
-    /// It closes the connection after every response.
-    pub closes_connections: Known<bool>,
-    /// It closes the connection after HAProxy's own 503.
-    pub closes_after_503: Known<bool>,
+    /// `option httpclose`, which closes a client's connection only in a frontend.
+    pub has_httpclose: Known<bool>,
+    /// A rule sets `Connection: close` in every response.
+    pub closes_always: Known<bool>,
+    /// A rule sets `Connection: close` in every response of a server.
+    pub closes_after_servers: Known<bool>,
+    /// The pages for the status 503. The last one that exists is in force.
+    pub(crate) pages_503: Known<Vec<Response>>,
+    /// The response of the first rule that takes all requests.
+    pub response: Known<Option<Response>>,
     pub rejects_without_servers: Known<bool>,
     pub default_backend: Known<Option<String>>,
     pub(crate) default_server: Server,
@@ -90,11 +101,22 @@ impl Settings {
             has_keepalives: Some(false),
             keepalive_idle: Some(None),
             has_protocol_check: Some(false),
-            closes_connections: Some(false),
-            closes_after_503: Some(false),
+            has_httpclose: Some(false),
+            closes_always: Some(false),
+            closes_after_servers: Some(false),
+            pages_503: Some(Vec::new()),
+            response: Some(None),
             rejects_without_servers: Some(false),
             default_backend: Some(None),
             default_server: Server::built_in(),
+        }
+    }
+
+    pub(crate) fn set_503_page(&mut self, page: Response) {
+        match (&page, &mut self.pages_503) {
+            (Response::Imported(_), Some(pages)) if pages.len() < PAGES_503_MAX => pages.push(page),
+            (Response::Imported(_), pages) => *pages = None,
+            (_, pages) => *pages = Some(vec![page]),
         }
     }
 
@@ -105,8 +127,11 @@ impl Settings {
             has_keepalives: either(&self.has_keepalives, &other.has_keepalives),
             keepalive_idle: either(&self.keepalive_idle, &other.keepalive_idle),
             has_protocol_check: either(&self.has_protocol_check, &other.has_protocol_check),
-            closes_connections: either(&self.closes_connections, &other.closes_connections),
-            closes_after_503: either(&self.closes_after_503, &other.closes_after_503),
+            has_httpclose: either(&self.has_httpclose, &other.has_httpclose),
+            closes_always: either(&self.closes_always, &other.closes_always),
+            closes_after_servers: either(&self.closes_after_servers, &other.closes_after_servers),
+            pages_503: either(&self.pages_503, &other.pages_503),
+            response: either(&self.response, &other.response),
             rejects_without_servers: either(&self.rejects_without_servers, &other.rejects_without_servers),
             default_backend: either(&self.default_backend, &other.default_backend),
             default_server: self.default_server.either(&other.default_server),
@@ -117,6 +142,14 @@ impl Settings {
 impl Config {
     pub fn backend(&self, name: &str) -> Known<&Proxy> {
         self.backends.get(name)?.as_deref()
+    }
+
+    /// Returns the page that a section has for the status 503, be it its own or that of its `defaults`.
+    pub fn page_503<'a>(&'a self, section: &'a Proxy) -> Known<Option<&'a Response>> {
+        Some(section.settings.pages_503.as_ref()?.iter().rev().find_map(|page| match page {
+            Response::Imported(name) => self.shared_pages.get(name),
+            page => Some(page),
+        }))
     }
 
     /// The addresses on which HAProxy accepts clients.

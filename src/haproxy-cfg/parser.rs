@@ -8,7 +8,7 @@ use crate::bind::Binds;
 use crate::model::either;
 use crate::section::{Kind, Place, Section};
 use crate::words::{self, Line, Variables};
-use crate::{Config, Frontend, Known, Proxy, Settings};
+use crate::{Config, Frontend, Known, Proxy, Response, Settings};
 use vipd_model::NameMapBuilder;
 
 /// The sections that have no clients, in all versions from 2.4 on. A test compares them with the newest HAProxy's.
@@ -95,9 +95,10 @@ impl Parser {
             ["backend", arguments @ ..] => self.begin(Kind::Backend, arguments),
             ["listen", arguments @ ..] => self.begin(Kind::Listen, arguments),
             ["log-forward", ..] => self.begin(Kind::LogForward, &[]),
-            [word, ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, &[]),
+            [word, arguments @ ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, arguments),
             _ if self.section.kind == Kind::Other => self.other_line(words),
             _ => {
+                // The line may belong to another proxy. `log-forward` has few keywords in common with a proxy.
                 self.has_stray_line |= self.is_section_in_doubt && self.section.kind != Kind::LogForward;
                 let is_conditional = self.depth > 0 || self.is_section_in_doubt;
                 self.section.line(words, Place { file, number, is_conditional });
@@ -153,6 +154,10 @@ impl Parser {
             }
             // HAProxy listens on the address of the `peer` that has its own name, which the files need not tell.
             ["bind", addresses, ..] | ["peer", _, addresses, ..] => self.add_control_addresses(addresses),
+            ["errorfile", ..] => {
+                let page = Response::of_503_line(words);
+                self.config.shared_pages.extend(page.map(|page| (self.section.name.clone(), page)));
+            }
             _ => {}
         }
     }

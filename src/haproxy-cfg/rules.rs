@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use crate::Response;
+
 /// A rule that answers the clients of `backend` while that has no server.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Fallback {
     pub backend: String,
     pub page: Page,
+    /// The rule has no other condition, so none of these clients gets the 503 page.
+    pub takes_all: bool,
     /// `FILE:LINE`
     pub place: String,
 }
@@ -14,9 +18,7 @@ pub struct Fallback {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Page {
     /// The rule has the response itself.
-    Own {
-        closes: bool,
-    },
+    Own(Response),
     Backend(String),
     DefaultBackend,
 }
@@ -24,16 +26,20 @@ pub enum Page {
 /// What an ACL tests.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Test {
-    /// The number of a backend's servers, by `nbsrv`.
+    /// Whether a backend's servers are up, by `nbsrv` or `srv_is_up`.
     Servers { backend: String, holds_for_none: bool },
     /// One exact path, as for a page of health.
     Path,
 }
 
 impl Test {
-    /// Returns `None` for any other test. `section` is the backend of an `nbsrv` without an argument.
+    /// Returns `None` for any other test. `section` is the backend of a test that names none.
     pub(crate) fn parse(words: &[&str], section: &str) -> Option<Self> {
         let (fetch, patterns) = words.split_first()?;
+        if let Some(server) = fetch.strip_circumfix("srv_is_up(", ')') {
+            let backend = server.split_once('/').map_or(section, |(backend, _)| backend);
+            return Some(Self::Servers { backend: backend.to_owned(), holds_for_none: false });
+        }
         let backend = match fetch.strip_prefix("nbsrv") {
             None => return (*fetch == "path" && !patterns.contains(&"-m")).then_some(Self::Path),
             Some("" | "()") => section,
@@ -51,39 +57,39 @@ impl Test {
     }
 }
 
-/// Returns each backend whose servers the condition of `rule` counts, and whether the rule applies while that backend has none.
-/// Returns nothing for a rule that is limited to one path.
-pub(crate) fn counted_backends(
-    rule: &[&str],
-    section: &str,
-    acls: &BTreeMap<String, Test>,
-) -> Vec<(String, bool)> {
-    let mut words = rule.iter().copied();
-    let Some(keyword) = words.find(|word| ["if", "unless"].contains(word)) else { return Vec::new() };
-    let mut counted = Vec::new();
-    let mut is_negated = false;
-    while let Some(word) = words.next() {
-        is_negated ^= word.starts_with('!');
-        let test = match word.trim_start_matches('!') {
-            "" => continue,
-            "{" => Test::parse(&Vec::from_iter(words.by_ref().take_while(|word| *word != "}")), section),
-            name => acls.get(name).cloned(),
-        };
-        let is_inverse = std::mem::take(&mut is_negated) != (keyword == "unless");
-        match test {
-            Some(Test::Servers { backend, holds_for_none }) => {
-                counted.push((backend, holds_for_none != is_inverse))
-            }
-            Some(Test::Path) if !is_inverse => return Vec::new(),
-            Some(Test::Path) | None => {}
-        }
-    }
-    counted
+/// What the condition of a rule says about servers.
+#[derive(Default)]
+pub(crate) struct Condition {
+    /// Each backend whose servers it tests, and whether that test holds while the backend has none. Empty for a rule that is limited
+    /// to one path.
+    pub backends: Vec<(String, bool)>,
+    /// How many tests it has. Zero for a rule that always applies.
+    pub tests: usize,
 }
 
-/// Returns true if the words of a response or a rule set `Connection: close`. vipd reads no error file, and takes it to have
-/// the header, as those of HAProxy's packages do.
-pub(crate) fn closes(words: &[&str]) -> bool {
-    let is_header = |pair: &[&str]| pair.join(" ").eq_ignore_ascii_case("connection close");
-    words.windows(2).any(is_header) || words.iter().any(|word| word.contains("errorfile"))
+impl Condition {
+    pub(crate) fn parse(rule: &[&str], section: &str, acls: &BTreeMap<String, Test>) -> Self {
+        let mut condition = Self::default();
+        let mut words = rule.iter().copied();
+        let Some(keyword) = words.find(|word| ["if", "unless"].contains(word)) else { return condition };
+        let mut is_negated = false;
+        while let Some(word) = words.next() {
+            is_negated ^= word.starts_with('!');
+            let test = match word.trim_start_matches('!') {
+                "" => continue,
+                "{" => Test::parse(&Vec::from_iter(words.by_ref().take_while(|word| *word != "}")), section),
+                name => acls.get(name).cloned(),
+            };
+            condition.tests += 1;
+            let is_inverse = std::mem::take(&mut is_negated) != (keyword == "unless");
+            match test {
+                Some(Test::Servers { backend, holds_for_none }) => {
+                    condition.backends.push((backend, holds_for_none != is_inverse));
+                }
+                Some(Test::Path) if !is_inverse => return Self { backends: Vec::new(), ..condition },
+                Some(Test::Path) | None => {}
+            }
+        }
+        condition
+    }
 }

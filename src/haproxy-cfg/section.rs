@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::Proxy;
 use crate::bind::Binds;
-use crate::rules::{self, Fallback, Page, Test};
+use crate::response::{Response, is_close};
+use crate::rules::{Condition, Fallback, Page, Test};
 use crate::words::{known, time};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -55,11 +56,11 @@ impl Section {
             ["no", "option", name, ..] => self.option(name, Some(false)),
             ["default", "option", name, ..] => self.option(name, None),
             ["clitcpka-idle", idle] => settings.keepalive_idle = time(idle, Duration::from_secs(1)).map(Some),
-            ["errorfile", "503", ..] | ["errorfiles", ..] | ["http-error", "status", "503", ..] => {
-                settings.closes_after_503 = Some(rules::closes(words));
+            ["http-response", "set-header" | "add-header", name, value] if is_close(name, value) => {
+                settings.closes_after_servers = Some(true);
             }
-            ["http-response" | "http-after-response", rule @ ..] if rules::closes(rule) => {
-                settings.closes_connections = Some(true);
+            ["http-after-response", "set-header" | "add-header", name, value] if is_close(name, value) => {
+                settings.closes_always = Some(true);
             }
             ["default_backend", name] => {
                 settings.default_backend = known(name).map(|name| Some(name.to_owned()))
@@ -78,8 +79,13 @@ impl Section {
             }
             ["use_backend", name, condition @ ..] => self.use_backend(name, condition, place),
             ["http-request", rule @ ..] => self.request_rule(rule, place),
-            ["dispatch" | "redirect", ..] => self.proxy.serves = true,
-            _ => {}
+            ["redirect", ..] => self.request_rule(words, place),
+            ["dispatch", ..] => self.proxy.serves = true,
+            _ => {
+                if let Some(page) = Response::of_503_line(words) {
+                    settings.set_503_page(page);
+                }
+            }
         }
     }
 
@@ -88,7 +94,10 @@ impl Section {
         match name {
             "clitcpka" | "tcpka" => settings.has_keepalives = is_on,
             "httpchk" | "tcp-check" | "external-check" => settings.has_protocol_check = is_on,
-            "httpclose" => settings.closes_connections = is_on,
+            "httpclose" => settings.has_httpclose = is_on,
+            "http-keep-alive" | "http-server-close" if is_on == Some(true) => {
+                settings.has_httpclose = Some(false)
+            }
             _ => {}
         }
     }
@@ -105,40 +114,46 @@ impl Section {
 
     fn use_backend(&mut self, name: &str, condition: &[&str], place: Place<'_>) {
         self.proxy.used_backends.insert(name.to_owned());
-        for (backend, applies) in rules::counted_backends(condition, &self.name, &self.acls) {
+        let Condition { backends, tests } = Condition::parse(condition, &self.name, &self.acls);
+        for (backend, applies) in backends {
             let page = match (applies, backend == name) {
                 (true, false) => Page::Backend(name.to_owned()),
                 (false, true) => Page::DefaultBackend,
                 _ => continue,
             };
-            self.proxy.fallbacks.push(Fallback { backend, page, place: place.shown() });
+            self.proxy.fallbacks.push(Fallback {
+                backend,
+                page,
+                takes_all: tests == 1,
+                place: place.shown(),
+            });
         }
     }
 
     fn request_rule(&mut self, rule: &[&str], place: Place<'_>) {
+        let Some(response) = Response::of_rule(rule) else { return };
+        let Condition { backends, tests } = Condition::parse(rule, &self.name, &self.acls);
         match rule {
             ["use-service", "prometheus-exporter", ..] => self.proxy.shows_status = true,
-            ["redirect" | "use-service", ..] => self.proxy.serves = true,
-            ["reject", ..] if !rules::counted_backends(rule, &self.name, &self.acls).is_empty() => {
-                self.proxy.settings.rejects_without_servers = Some(true);
-            }
-            ["return", ..] => {
-                let closes = rules::closes(rule);
-                self.proxy.serves = true;
-                if closes && !rule.contains(&"if") && !rule.contains(&"unless") {
-                    self.proxy.settings.closes_connections = Some(true);
-                }
-                for (backend, applies) in rules::counted_backends(rule, &self.name, &self.acls) {
-                    if applies {
-                        self.proxy.fallbacks.push(Fallback {
-                            backend,
-                            page: Page::Own { closes },
-                            place: place.shown(),
-                        });
-                    }
-                }
+            ["redirect" | "return" | "use-service", ..] => self.proxy.serves = true,
+            ["reject", ..] if !backends.is_empty() => {
+                self.proxy.settings.rejects_without_servers = Some(true)
             }
             _ => {}
+        }
+        if tests == 0
+            && let Some(first) = &mut self.proxy.settings.response
+        {
+            first.get_or_insert_with(|| response.clone());
+        }
+        for (backend, _) in backends.into_iter().filter(|(_, applies)| *applies) {
+            let page = Page::Own(response.clone());
+            self.proxy.fallbacks.push(Fallback {
+                backend,
+                page,
+                takes_all: tests == 1,
+                place: place.shown(),
+            });
         }
     }
 }

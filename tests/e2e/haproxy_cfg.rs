@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use vipd_haproxy_cfg::Config;
 use vipd_testkit::tool::tool;
 
-use crate::harness::lab::{BOUND, text, until};
+use crate::harness::haproxy::Standalone;
+use crate::harness::lab::text;
 
 /// No section has a longer name.
 const SECTION_NAME_MAX: usize = 32;
@@ -26,26 +26,10 @@ struct Server {
     tracked: String,
 }
 
-/// An HAProxy in a network namespace of its own.
-struct Haproxy(Child);
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Returns HAProxy's statistics, and the ports on which it listens.
 fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
-    let dir = tempfile::tempdir().unwrap();
-    let (file, socket) = (dir.path().join("haproxy.cfg"), dir.path().join("admin.sock"));
-    std::fs::write(&file, format!("{text}\nglobal\n    stats socket {}\n", socket.display())).unwrap();
-    let mut command = Command::new("unshare");
-    command.args(["--net", "sh", "-c", r#"ip link set lo up && exec haproxy -db -f "$0""#]).arg(file);
-    let haproxy = Haproxy(command.env_remove("PORT").stdout(Stdio::null()).spawn().unwrap());
-    let mut stream =
-        until("HAProxy answers", BOUND, || UnixStream::connect(&socket).map_err(|e| e.to_string()));
+    let haproxy = Standalone::start(text);
+    let mut stream = haproxy.connect();
     stream.write_all(b"show stat\n").unwrap();
     let table = io::read_to_string(stream).unwrap();
     let mut lines =
@@ -53,7 +37,7 @@ fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
     let columns = lines.next().unwrap();
     let rows = lines.map(|cells| columns.clone().zip(cells).collect()).collect();
 
-    let sockets = std::fs::read_to_string(format!("/proc/{}/net/tcp", haproxy.0.id())).unwrap();
+    let sockets = std::fs::read_to_string(format!("/proc/{}/net/tcp", haproxy.pid())).unwrap();
     let sockets = sockets.lines().map(|line| Vec::from_iter(line.split_whitespace()));
     let listening = sockets.filter(|fields| fields[3] == "0A");
     let ports =

@@ -43,6 +43,7 @@ mod gray_failures;
 mod haproxy;
 mod haproxy_busy;
 mod haproxy_cfg;
+mod haproxy_pages;
 mod health_checks;
 mod health_endpoints;
 mod history;

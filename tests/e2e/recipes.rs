@@ -17,10 +17,9 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use crate::harness::haproxy::MasterWorker;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, programs_dir, text, until};
+use crate::harness::manual::{blocks, section};
 use crate::harness::status::others;
 
-const PAGE: &str =
-    concat!(include_str!("../../docs/HAPROXY.md"), "\n## ", include_str!("../../docs/MAINTENANCE.md"));
 const EXAMPLE: &str = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
 
 const BASICS: &str = "What haproxy.cfg needs";
@@ -51,16 +50,6 @@ const BLUE_SERVER: &str = "    server blue 10.0.1.20:8080 check\n";
 
 /// A server that hangs has to fail three checks of two seconds, and vipd then waits three seconds.
 const MOVE_BOUND: Duration = Duration::from_secs(40);
-
-fn section(heading: &str) -> &'static str {
-    let (_, rest) = PAGE.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
-    rest.split("\n## ").next().unwrap()
-}
-
-fn blocks(heading: &str, language: &str) -> Vec<&'static str> {
-    let fenced = section(heading).split("```").skip(1).step_by(2);
-    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
-}
 
 fn recipe(heading: &str) -> &'static str {
     blocks(heading, "haproxy")[0]

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::is_wanted;
+use super::{is_wanted, pages};
 use crate::finding::{Finding, Level};
 use crate::host::Root;
 use vipd_api::problem::Names;
 use vipd_config::HealthConfig;
 use vipd_haproxy_cfg::files::{self, Files};
-use vipd_haproxy_cfg::{Config, Frontend, Known, Page, Proxy, Server, Settings};
+use vipd_haproxy_cfg::{Config, Frontend, Known, Proxy, Server, Settings};
 
 /// Keepalives that begin later than this leave connections hanging for longer than clients wait.
 const KEEPALIVE_IDLE_MAX: Duration = Duration::from_mins(1);
@@ -42,7 +42,7 @@ pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
     }
     for name in backends {
         let Some(backend) = config.backend(name) else { continue };
-        for (setting, place) in (Watched { config, frontends: &frontends, name, backend }).lacking() {
+        for (setting, place) in (Watched { root, config, frontends: &frontends, name, backend }).lacking() {
             lacking.entry(setting).or_default().push(place);
         }
     }
@@ -65,6 +65,7 @@ fn has_keepalives(settings: &Settings, kernel_idle: Known<Duration>) -> Known<bo
 
 /// A backend whose failure moves clients.
 struct Watched<'a> {
+    root: &'a Root,
     config: &'a Config,
     frontends: &'a [&'a Frontend],
     name: &'a str,
@@ -94,7 +95,7 @@ impl<'a> Watched<'a> {
         {
             lacking.push(("http-request reject for HTTP/2", self.name));
         }
-        lacking.extend(self.pages_that_keep_clients());
+        lacking.extend(pages::lacking(self.root, self.config, self.frontends, self.name, self.backend));
         lacking
     }
 
@@ -107,44 +108,6 @@ impl<'a> Watched<'a> {
             |server: &Server| server.has_own_check == Some(false) && server.tracked(name) == Some(None);
         Some(tracked.settings.has_protocol_check? || !tracked.servers.iter().all(is_plain))
     }
-
-    fn pages_that_keep_clients(&self) -> Vec<(&'static str, &'a str)> {
-        let sections = || self.frontends.iter().map(|frontend| &*frontend.proxy).chain([self.backend]);
-        let mut lacking = Vec::new();
-        let mut has_fallback = false;
-        for section in sections() {
-            for fallback in section.fallbacks.iter().filter(|fallback| fallback.backend == self.name) {
-                has_fallback = true;
-                if self.closes(section, &fallback.page) == Some(false) {
-                    lacking.push(("Connection: close in the 503 page of the rule", &*fallback.place));
-                }
-            }
-        }
-        lacking.dedup();
-        if !has_fallback && sections().all(|section| closes_own_503(&section.settings) == Some(false)) {
-            lacking.push(("a 503 page with Connection: close", self.name));
-        }
-        lacking
-    }
-
-    /// Whether the `page` of a rule in `section` closes the connection.
-    fn closes(&self, section: &Proxy, page: &Page) -> Known<bool> {
-        let name = match page {
-            _ if section.settings.closes_connections? => return Some(true),
-            Page::Own { closes } => return Some(*closes),
-            Page::Backend(name) => name,
-            Page::DefaultBackend => match section.settings.default_backend.as_ref()? {
-                Some(name) => name,
-                None => return closes_own_503(&section.settings),
-            },
-        };
-        let backend = self.config.backend(name)?;
-        if backend.serves { backend.settings.closes_connections } else { closes_own_503(&backend.settings) }
-    }
-}
-
-fn closes_own_503(settings: &Settings) -> Known<bool> {
-    Some(settings.closes_connections? || settings.closes_after_503?)
 }
 
 fn keeps_http2(frontend: &Frontend) -> bool {

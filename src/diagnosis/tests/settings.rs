@@ -44,6 +44,7 @@ fn only_a_lacking_setting_is_named() {
         (frontend, &none_up("status 200 if ! none_up"), ""),
         (frontend, &none_up("status 503 if { path /healthz } none_up"), ""),
         (frontend, &sorry("server page a:80"), page),
+        (check, "option httpchk;errorloc 503 /sorry", "a 503 page"),
         (frontend, &sorry("server page a:80;http-response set-header Connection close"), ""),
         (frontend, &sorry("errorfile 503 /etc/sorry.http"), ""),
         (

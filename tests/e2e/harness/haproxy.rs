@@ -1,7 +1,10 @@
-//! Controls the members' HAProxy.
+//! Controls the members' HAProxy, or one without a lab.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
 
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 
@@ -99,5 +102,45 @@ impl<'a> MasterWorker<'a> {
 impl Drop for MasterWorker<'_> {
     fn drop(&mut self) {
         let _ = self.lab.run(&["ns", self.member, "--", "kill", &self.master]);
+    }
+}
+
+/// An HAProxy in a network namespace of its own.
+pub struct Standalone {
+    process: Child,
+    dir: TempDir,
+}
+
+impl Standalone {
+    /// Starts HAProxy with the configuration `text`, and waits until it answers.
+    pub fn start(text: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, socket) = (dir.path().join("haproxy.cfg"), dir.path().join("admin.sock"));
+        std::fs::write(&file, format!("{text}\nglobal\n    stats socket {}\n", socket.display())).unwrap();
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", r#"ip link set lo up && exec haproxy -db -f "$0""#]).arg(file);
+        let haproxy =
+            Self { process: command.env_remove("PORT").stdout(Stdio::null()).spawn().unwrap(), dir };
+        let mut stream = haproxy.connect();
+        stream.write_all(b"show info\n").unwrap();
+        stream.read_to_end(&mut Vec::new()).unwrap();
+        haproxy
+    }
+
+    /// Connects to the runtime socket.
+    pub fn connect(&self) -> UnixStream {
+        let socket = self.dir.path().join("admin.sock");
+        until("HAProxy answers", BOUND, || UnixStream::connect(&socket).map_err(|e| e.to_string()))
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+}
+
+impl Drop for Standalone {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }

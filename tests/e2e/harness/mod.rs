@@ -22,6 +22,7 @@ pub mod haproxy;
 pub mod lab;
 pub mod load;
 pub mod machine;
+pub mod manual;
 pub mod membership;
 pub mod moto;
 pub mod moves;

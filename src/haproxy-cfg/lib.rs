@@ -30,7 +30,7 @@ mod words;
 pub use self::bind::Bind;
 pub use self::digest::Digest;
 pub use self::doubt::Doubt;
-pub use self::model::{Config, Frontend, Known, Proxy, Settings};
+pub use self::model::{Config, Frontend, Known, Mode, Proxy, Settings};
 pub use self::response::{Response, error_file_closes};
 pub use self::rules::{Fallback, Page};
 pub use self::server::Server;

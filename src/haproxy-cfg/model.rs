@@ -68,11 +68,29 @@ pub struct Proxy {
     pub serves: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Mode {
+    Tcp,
+    Http,
+    /// Such as `log` and `spop`.
+    Other,
+}
+
+impl Mode {
+    pub fn parse(word: &str) -> Self {
+        match word {
+            "tcp" => Self::Tcp,
+            "http" => Self::Http,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// What a section inherits from its `defaults`, and may override. In the default value, everything is unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Settings {
     pub is_enabled: Known<bool>,
-    pub is_http: Known<bool>,
+    pub mode: Known<Mode>,
     pub has_keepalives: Known<bool>,
     /// `None` stands for the kernel's time.
     pub keepalive_idle: Known<Option<Duration>>,
@@ -97,7 +115,7 @@ impl Settings {
     pub(crate) fn built_in() -> Self {
         Self {
             is_enabled: Some(true),
-            is_http: Some(false),
+            mode: Some(Mode::Tcp),
             has_keepalives: Some(false),
             keepalive_idle: Some(None),
             has_protocol_check: Some(false),
@@ -123,7 +141,7 @@ impl Settings {
     pub(crate) fn either(&self, other: &Self) -> Self {
         Self {
             is_enabled: either(&self.is_enabled, &other.is_enabled),
-            is_http: either(&self.is_http, &other.is_http),
+            mode: either(&self.mode, &other.mode),
             has_keepalives: either(&self.has_keepalives, &other.has_keepalives),
             keepalive_idle: either(&self.keepalive_idle, &other.keepalive_idle),
             has_protocol_check: either(&self.has_protocol_check, &other.has_protocol_check),

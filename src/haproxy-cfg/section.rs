@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Proxy;
+use crate::address::is_not_tcp;
 use crate::bind::Binds;
 use crate::response::{Response, is_close};
 use crate::rules::{Condition, Fallback, Page, Test};
 use crate::words::{known, time};
+use crate::{Mode, Proxy};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Kind {
@@ -51,7 +52,7 @@ impl Section {
         match words {
             [word @ ("enabled" | "disabled")] => settings.is_enabled = Some(*word == "enabled"),
             ["mode", "health"] | ["stats" | "monitor-uri", ..] => self.proxy.shows_status = true,
-            ["mode", mode] => settings.is_http = known(mode).map(|mode| mode == "http"),
+            ["mode", mode] => settings.mode = known(mode).map(Mode::parse),
             ["option", name, ..] => self.option(name, Some(true)),
             ["no", "option", name, ..] => self.option(name, Some(false)),
             ["default", "option", name, ..] => self.option(name, None),
@@ -68,8 +69,8 @@ impl Section {
             // A named set (HAProxy 3.5) concerns only the servers that refer to it by `from`.
             ["default-server", "name", ..] => {}
             ["default-server", options @ ..] => settings.default_server.apply(options),
-            ["server", name, _, options @ ..] | ["server-template", name, _, _, options @ ..] => {
-                self.add_server(name, options);
+            ["server", name, address, options @ ..] | ["server-template", name, _, address, options @ ..] => {
+                self.add_server(name, address, options);
             }
             ["bind", addresses, options @ ..] => {
                 self.binds.add(&place.shown(), addresses, options, place.is_conditional);
@@ -102,9 +103,15 @@ impl Section {
         }
     }
 
-    fn add_server(&mut self, name: &str, options: &[&str]) {
+    fn add_server(&mut self, name: &str, address: &str, options: &[&str]) {
         let mut server = self.proxy.settings.default_server.clone();
+        // HAProxy accepts `tcp-ut` in `default-server`, but ignores it there (2.6 to 3.5).
+        server.user_timeout = Some(None);
         server.apply(options);
+        if is_not_tcp(address) {
+            // The option means nothing to a Unix socket, so it cannot be lacking.
+            server.user_timeout = None;
+        }
         if server.is_backup == Some(true) {
             self.proxy.backup_names.insert(name.to_owned());
         }

@@ -22,6 +22,8 @@ pub struct Server {
     pub downinter: Known<Option<Duration>>,
     pub agent_inter: Known<Duration>,
     pub fall: Known<u32>,
+    /// `tcp-ut`: how long the kernel keeps a connection whose data the server does not acknowledge.
+    pub user_timeout: Known<Option<Duration>>,
     /// The server whose state this one follows, as `BACKEND/SERVER`, or as `SERVER` in the same backend.
     pub(crate) track: Known<Option<String>>,
 }
@@ -40,6 +42,7 @@ impl Server {
             downinter: Some(None),
             agent_inter: Some(Duration::from_secs(2)),
             fall: Some(3),
+            user_timeout: Some(None),
             track: Some(None),
         }
     }
@@ -57,6 +60,7 @@ impl Server {
             downinter: either(&self.downinter, &other.downinter),
             agent_inter: longer(self.agent_inter, other.agent_inter),
             fall: either(&self.fall, &other.fall),
+            user_timeout: either(&self.user_timeout, &other.user_timeout),
             track: either(&self.track, &other.track),
         }
     }
@@ -83,6 +87,7 @@ impl Server {
                 "downinter" => self.downinter = words.next().and_then(millis).map(Some),
                 "agent-inter" => self.agent_inter = words.next().and_then(millis),
                 "fall" => self.fall = words.next().and_then(|count| count.parse().ok()),
+                "tcp-ut" => self.user_timeout = words.next().and_then(millis).map(Some),
                 "track" => self.track = words.next().and_then(known).map(|name| Some(name.to_owned())),
                 _ if is_list(word) || (known(word).is_none() && !is_value) => *self = Self::default(),
                 _ => may_be_value = true,

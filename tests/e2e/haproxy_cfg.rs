@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::Command;
 
-use vipd_haproxy_cfg::Config;
+use vipd_haproxy_cfg::{Config, Mode};
 use vipd_testkit::tool::tool;
 
 use crate::harness::haproxy::Standalone;
@@ -47,14 +47,14 @@ fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
 
 fn assert_agree(text: &str) {
     let (model, (rows, ports)) = (Config::parse("haproxy.cfg", text), run(text));
-    let modes = |kind: &str| -> BTreeMap<&str, Option<bool>> {
+    let modes = |kind: &str| -> BTreeMap<&str, Option<Mode>> {
         let of_kind = rows.iter().filter(|row| row["svname"] == kind);
-        of_kind.map(|row| (row["pxname"].as_str(), Some(row["mode"] == "http"))).collect()
+        of_kind.map(|row| (row["pxname"].as_str(), Some(Mode::parse(&row["mode"])))).collect()
     };
     let frontends =
-        model.frontends.iter().map(|frontend| (frontend.name.as_str(), frontend.proxy.settings.is_http));
+        model.frontends.iter().map(|frontend| (frontend.name.as_str(), frontend.proxy.settings.mode));
     assert_eq!(BTreeMap::from_iter(frontends), modes("FRONTEND"));
-    let backends = model.backends.keys().map(|name| (name, model.backend(name).unwrap().settings.is_http));
+    let backends = model.backends.keys().map(|name| (name, model.backend(name).unwrap().settings.mode));
     assert_eq!(BTreeMap::from_iter(backends), modes("BACKEND"));
     assert_eq!(BTreeSet::from_iter((0..=u16::MAX).filter(|port| model.may_listen_on(*port))), ports);
 

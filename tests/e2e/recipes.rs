@@ -2,6 +2,8 @@
 //!
 //! The test plays the servers. Each member has its own on 127.0.0.1, so they can fail for one member alone.
 
+mod database;
+
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -99,6 +101,8 @@ fn write_config(lab: &Lab, member: &str, recipes: &str) {
 enum Fault {
     Hangs,
     Closes,
+    /// It goes on serving, as a database does that is not the primary.
+    FailsChecks,
 }
 
 /// The faulty servers, by member and name.
@@ -125,7 +129,8 @@ fn serve(stream: TcpStream, member: &str, server: &'static str, faults: &Faults)
         match fault {
             Some(Fault::Hangs) => continue,
             Some(Fault::Closes) => return Ok(()),
-            None => {}
+            Some(Fault::FailsChecks) if !head.starts_with("GET /server ") => return Ok(()),
+            Some(Fault::FailsChecks) | None => {}
         }
         let body = if head.starts_with("GET /server ") {
             format!("{member} {server}")
@@ -250,9 +255,13 @@ impl<'a> Site<'a> {
         });
     }
 
-    /// Opens a connection to the VIP, and gets one response from the first owner.
     fn connect(&self) -> Connection {
-        let stream = self.lab.in_namespace("client", || TcpStream::connect((VIP, 8080)).unwrap());
+        self.connect_to(8080)
+    }
+
+    /// Opens a connection to this port of the VIP, and gets one response from the first owner.
+    fn connect_to(&self, port: u16) -> Connection {
+        let stream = self.lab.in_namespace("client", || TcpStream::connect((VIP, port)).unwrap());
         stream.set_read_timeout(Some(BOUND)).unwrap();
         let mut connection = Connection(BufReader::new(stream));
         assert_eq!(connection.get(), (200, format!("{} blue", self.first_owner)));

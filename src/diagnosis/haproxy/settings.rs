@@ -10,10 +10,10 @@ use crate::host::Root;
 use vipd_api::problem::Names;
 use vipd_config::HealthConfig;
 use vipd_haproxy_cfg::files::{self, Files};
-use vipd_haproxy_cfg::{Config, Frontend, Known, Proxy, Server, Settings};
+use vipd_haproxy_cfg::{Config, Frontend, Known, Mode, Proxy, Server, Settings};
 
-/// Keepalives that begin later than this leave connections hanging for longer than clients wait.
-const KEEPALIVE_IDLE_MAX: Duration = Duration::from_mins(1);
+/// Keepalives that begin later than this, or a longer `tcp-ut`, leave connections hanging for longer than clients wait.
+const HANG_MAX: Duration = Duration::from_mins(1);
 
 /// Judges the service's frontends, and the backends whose failure moves clients: the required ones, or the only one.
 pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
@@ -54,13 +54,22 @@ pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
             "haproxy-settings",
             format!("haproxy.cfg lacks {}", parts.join("; ")),
             "after a move, open connections may hang, or go on failing on this member",
-            "add the lines of HAPROXY.md, \"What haproxy.cfg needs\", \"When a member's servers fail\" and \"A 'sorry' page\"",
+            "add the lines of HAPROXY.md, \"What haproxy.cfg needs\", \"When a member's servers fail\", \"A database\" and \"A 'sorry' page\"",
         )
     })
 }
 
 fn has_keepalives(settings: &Settings, kernel_idle: Known<Duration>) -> Known<bool> {
-    Some(settings.has_keepalives? && settings.keepalive_idle?.or(kernel_idle)? <= KEEPALIVE_IDLE_MAX)
+    Some(settings.has_keepalives? && settings.keepalive_idle?.or(kernel_idle)? <= HANG_MAX)
+}
+
+/// After a reload, HAProxy's old worker checks no server. Only the kernel can then end its connections to a lost one.
+fn may_hang(server: &Server) -> bool {
+    match server.user_timeout {
+        None => false,
+        Some(None) => true,
+        Some(Some(timeout)) => timeout.is_zero() || timeout > HANG_MAX,
+    }
 }
 
 /// A backend whose failure moves clients.
@@ -84,7 +93,10 @@ impl<'a> Watched<'a> {
         if servers().all(|server| server.shuts_sessions_down == Some(false)) {
             lacking.push(("on-marked-down shutdown-sessions", self.name));
         }
-        if self.backend.settings.is_http != Some(true) {
+        if self.backend.settings.mode == Some(Mode::Tcp) && servers().any(may_hang) {
+            lacking.push(("tcp-ut 20s on each server line (not on default-server)", self.name));
+        }
+        if self.backend.settings.mode != Some(Mode::Http) {
             return lacking;
         }
         if servers().all(|server| self.has_protocol_check(server) == Some(false)) {
@@ -112,7 +124,7 @@ impl<'a> Watched<'a> {
 
 fn keeps_http2(frontend: &Frontend) -> bool {
     let settings = &frontend.proxy.settings;
-    settings.is_http == Some(true)
+    settings.mode == Some(Mode::Http)
         && settings.rejects_without_servers == Some(false)
         && frontend.binds.iter().any(|bind| bind.may_speak_http2)
 }

@@ -64,3 +64,23 @@ fn only_a_lacking_setting_is_named() {
         ""
     );
 }
+
+#[test]
+fn each_tcp_server_needs_a_user_timeout() {
+    for (lines, is_lacking) in [
+        ("server a a:1 tcp-ut 20s;server-template b 2 b:1 tcp-ut 5000 backup", false),
+        ("server a a:1", true),
+        ("server a a:1 tcp-ut 20s;server b b:1 backup", true),
+        ("default-server tcp-ut 20s;server a a:1", true),
+        ("server a a:1 tcp-ut 0", true),
+        ("server a a:1 tcp-ut 1h", true),
+        ("server a a:1 tcp-ut \"$LIMIT\"", false),
+        ("server a /run/pgbouncer.sock", false),
+        ("mode http;server a a:1", false),
+        ("mode log;server a a:1", false),
+        ("server a a:1 tcp-ut 20s;backend optional;server b b:1", false),
+    ] {
+        let found = lacking(&format!("backend application;{lines}").replace(';', "\n"), "30");
+        assert_eq!(found.contains("tcp-ut"), is_lacking, "{lines}: {found}");
+    }
+}

@@ -88,6 +88,17 @@ impl<'a> MasterWorker<'a> {
         self.lab.exec_in(self.member, &["kill", "-USR2", &self.master]);
     }
 
+    /// Reloads HAProxy, and waits until a new worker answers. The old one keeps its connections.
+    pub fn reload_beside_old_worker(&self) {
+        let before = self.workers();
+        self.signal_reload();
+        until("a new worker answers", BOUND, || {
+            let info = self.lab.haproxy_response(self.member, "show info");
+            let pid = info.lines().find_map(|line| line.strip_prefix("Pid: "));
+            holds(pid.is_some_and(|pid| !before.iter().any(|old| old == pid)), || info.clone())
+        });
+    }
+
     /// Reloads HAProxy, and waits until a new worker has replaced the old one.
     pub fn reload(&self) {
         let before = self.workers();

@@ -20,10 +20,12 @@ const COMMAND_ENDS: [char; 6] = ['\n', ';', '|', '&', '(', ')'];
 
 const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
 
+const INTERFACE: &str = "a network interface";
+
 /// EC2 and Route 53 API calls, each with the resource that it moves. The names are in lower case, without `-` and `_`.
 const MOVES: [(&[&str], &str); 4] = [
     (&["assignprivateipaddresses", "assignipv6addresses"], "a secondary private address"),
-    (&["attachnetworkinterface", "detachnetworkinterface"], "a network interface"),
+    (&["attachnetworkinterface", "detachnetworkinterface"], INTERFACE),
     (&["replaceroutetableassociation", "associateroutetable"], "a subnet to another route table"),
     (&["changeresourcerecordsets"], "a DNS record"),
 ];
@@ -48,6 +50,8 @@ const METADATA: [&str; 4] = ["169.254.169.254", "fd00:ec2::254", "ec2metadata", 
 
 pub(crate) enum Effect {
     Moves(&'static str),
+    /// The script names a network interface, but makes no call that vipctl knows. It probably has another program move the interface.
+    NamesInterface,
     /// Associates or disassociates an Elastic IP.
     ElasticIp,
     /// The script changes routes, and mentions a destination other than a VIP. The value is that destination.
@@ -70,6 +74,7 @@ impl Effect {
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::Moves(what) => format!("moves {what}"),
+            Self::NamesInterface => "names a network interface".to_owned(),
             Self::ElasticIp => "moves an Elastic IP".to_owned(),
             Self::OtherRoute(destination) => format!("changes routes, and names {destination}"),
             Self::ControlsHaproxy => "starts or stops HAProxy".to_owned(),
@@ -98,6 +103,7 @@ impl Effect {
             )),
             Self::ReadsMetadata => Some(format!("this {summary}. The check's unit forbids that. {ALLOW}")),
             Self::Moves(_)
+            | Self::NamesInterface
             | Self::ElasticIp
             | Self::OtherRoute(_)
             | Self::ControlsHaproxy
@@ -113,6 +119,9 @@ impl Effect {
                             making it";
         match self {
             Self::Moves(what) => format!("vipd does not move {what}, only routes and Elastic IPs. {KEEP}"),
+            Self::NamesInterface => {
+                format!("check whether the script moves it, because {}", Self::Moves(INTERFACE).advice())
+            }
             Self::ElasticIp => format!(
                 "if clients use this Elastic IP, list it in vip.elastic_ips and take the call out, or the script and vipd \
                  undo each other's changes. Otherwise {KEEP}"
@@ -206,6 +215,8 @@ impl Scripts {
         effects.extend(moves.map(|(_, what)| Effect::Moves(what)));
         if self.changes_routes() {
             effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
+        } else if effects.is_empty() && names_interface(&text) {
+            effects.push(Effect::NamesInterface);
         }
         let controls_haproxy = controls(&text, "haproxy") || text.split(COMMAND_ENDS).any(runs_haproxy);
         effects.extend(controls_haproxy.then_some(Effect::ControlsHaproxy));
@@ -254,6 +265,11 @@ impl Scripts {
 fn calls(text: &str, names: &[&str]) -> bool {
     let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
     names.iter().any(|name| letters.contains(name))
+}
+
+/// Returns true if `text` has the id of a network interface, or a name for one, such as `$ENI_ID` or `--network-interface`.
+fn names_interface(text: &str) -> bool {
+    calls(text, &["networkinterface"]) || words_of(text, "").any(|word| word.eq_ignore_ascii_case("eni"))
 }
 
 /// Returns the networks and prefix lists in the text, apart from the VIPs.

@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use strum::VariantArray as _;
+
 use crate::proto::{self, Problem};
 use crate::words::words;
 use vipd_model::route::Explanation;
@@ -87,6 +89,11 @@ words! {
 }
 
 impl Kind {
+    /// The kinds that make the cluster `degraded`.
+    pub fn errors() -> impl Iterator<Item = Self> {
+        Self::VARIANTS.iter().copied().filter(|kind| kind.severity() == Severity::Error)
+    }
+
     fn severity(self) -> Severity {
         match self {
             Self::Paused

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use vipd_api::problem::Kind;
 use vipd_testkit::tool::tool;
 
 use crate::harness::tools::{ok, read, repo};
@@ -18,6 +19,33 @@ fn the_alerts_pass_promtool() {
     let said = promtool(&["check", "rules", "vipd-alerts.yml"]);
     assert!(said.contains("SUCCESS"), "{said}");
     let said = promtool(&["test", "rules", "vipd-alerts.test.yml"]);
+    assert!(said.contains("SUCCESS"), "{said}");
+}
+
+/// Each kind of problem gets a cluster of its own, in which nothing else is wrong. `gauges.rs` tests that each has a series.
+#[test]
+#[ignore = "test.sh: it needs promtool"]
+fn every_problem_that_degrades_the_cluster_raises_an_alert() {
+    let mut series = Vec::new();
+    let mut expected = Vec::new();
+    for key in Kind::errors().map(String::from) {
+        let name = format!(r#"vipd_problem{{job="vipd-{key}", instance="az-a", key="{key}"}}"#);
+        series.push(json!({"series": name, "values": "1x120"}));
+        expected.push(json!({"labels": format!(r#"{{job="vipd-{key}"}}"#), "value": 1}));
+    }
+    assert!(series.len() > 30, "{series:?}");
+    let alerted = r#"max by (job) (ALERTS{alertstate="firing", severity=~"warning|critical"})"#;
+    let tests = json!({
+        "rule_files": [repo("cluster/deploy/prometheus/vipd-alerts.yml")],
+        "tests": [{
+            "interval": "10s",
+            "input_series": series,
+            "promql_expr_test": [{"eval_time": "16m", "expr": alerted, "exp_samples": expected}],
+        }],
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, tests.to_string()).unwrap();
+    let said = promtool(&["test", "rules", file.path().to_str().unwrap()]);
     assert!(said.contains("SUCCESS"), "{said}");
 }
 

@@ -256,6 +256,48 @@ tests:
               summary: 'HAProxy is unhealthy on every member of vipd-edge'
               description: 'The VIP stays where it is. Repair HAProxy, or what its health frontend depends on.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
+  - name: 'a standby loses a backend, and later every member does'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_declared_parts_lost{job="vipd-edge",instance="az-a"}', values: '0x30 1x30'}
+      - {series: 'vipd_declared_parts_lost{job="vipd-edge",instance="az-b"}', values: '0x5 1x55'}
+      - {series: 'vipd_declared_parts_lost{job="vipd-edge",instance="az-c"}', values: '0 1x4 0x24 1x30'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-a"}', values: '1x60'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-b"}', values: '0x60'}
+      - {series: 'vipd_is_server{job="vipd-edge",instance="az-c"}', values: '0x60'}
+      # VipdHaproxyUnhealthy reports this one.
+      - {series: 'vipd_declared_parts_lost{job="vipd-edge",instance="az-d"}', values: '2x60'}
+      - {series: 'vipd_haproxy_healthy{job="vipd-edge",instance="az-d"}', values: '0x60'}
+    alert_rule_test:
+      - {eval_time: 110s, alertname: VipdStandbyIncomplete}
+      - eval_time: 2m
+        alertname: VipdStandbyIncomplete
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'warning'}
+            exp_annotations:
+              summary: 'az-b has lost a required backend or a declared port'
+              description: 'After a failover to this member, the clients that need it would fail. vipctl status names it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem'
+      - {eval_time: 8m, alertname: VipdStandbyIncomplete}
+  - name: 'a lasting problem outlives a change of the leader; a rolling change raises nothing'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_problem{job="vipd-edge",instance="az-a",key="cloned-host"}', values: '1x50 stale'}
+      - {series: 'vipd_problem{job="vipd-edge",instance="az-b",key="cloned-host"}', values: '_x53 1x60'}
+      - {series: 'vipd_problem{job="vipd-edge",instance="az-b",key="settings-differ"}', values: '_x5 1x72 0x40'}
+      # A member that is down has an alert of its own, which hides no other problem.
+      - {series: 'vipd_problem{job="vipd-edge",instance="az-b",key="silent"}', values: '1x120'}
+      - {series: 'up{job="vipd-edge",instance="az-c"}', values: '0x120'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: VipdDegraded}
+      - eval_time: 17m
+        alertname: VipdDegraded
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', key: 'cloned-host', severity: 'warning'}
+            exp_annotations:
+              summary: 'vipd-edge is degraded: cloned-host'
+              description: 'The next failover may fail. vipctl status names the members, the cause and the next step.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#something-is-wrong-start-here'
   - name: 'a member is down; another job''s is none of ours'
     interval: 10s
     input_series:

@@ -147,6 +147,15 @@ groups:
           summary: "HAProxy on {{ $labels.instance }} is unhealthy"
           description: "This member is the last choice of a failover. With zonal routing, other members serve its clients. vipctl status shows the reason."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
+      - alert: VipdStandbyIncomplete
+        # If the members that serve have lost as much, the alerts about clients say so.
+        expr: vipd_declared_parts_lost > 0 unless vipd_haproxy_healthy == 0 unless vipd_declared_parts_lost <= on (job) group_left min by (job) (vipd_declared_parts_lost and vipd_is_server == 1)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost a required backend or a declared port"
+          description: "After a failover to this member, the clients that need it would fail. vipctl status names it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
       - alert: VipdHaproxyUnknown
         expr: vipd_haproxy_known == 0 unless vipd_is_witness == 1
         for: 5m
@@ -362,6 +371,21 @@ groups:
           summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
           description: "The members' certificates end with it. Plan to replace the CA."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
+      - alert: VipdDegraded
+        # Catches every problem for which vipctl status says degraded. The listed keys are left to the more specific alerts, as
+        # long as one of those is pending or fires. The range bridges a change of the leader, and the wait outlasts a rolling change.
+        expr: >-
+          max by (job, key) (max_over_time(vipd_problem[1m])) == 1
+          unless on (job, key) (
+            max_over_time(vipd_problem{key=~"not-served|maybe-not-served|no-quorum|route-missing|route-wrong|route-unread|route-contended|no-eligible-owner|port-closed|silent|unhealthy|health-unknown|check-blind|not-eligible|ec2-unreachable|permission-denied|disk"}[1m])
+            and on (job) ALERTS{alertname=~"Vipd(ClientsNotServed|ClientsProbablyNotServed|NoLeader|NoOwner|RouteOutOfSync|ElasticIpOutOfSync|RouteFoughtOver|ServicePortClosed|Down|MemberWithoutLeader|HaproxyUnhealthy|StandbyIncomplete|HaproxyUnknown|MayNotOwn|Ec2Refuses|Ec2Unreachable|DiskSick)"}
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} is degraded: {{ $labels.key }}"
+          description: "The next failover may fail. vipctl status names the members, the cause and the next step."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#something-is-wrong-start-here"
 
       # For the record.
       - alert: VipdFailedOver

@@ -6,6 +6,7 @@ use strum::VariantArray as _;
 
 use crate::metrics::{Gauge, Sample};
 use crate::rpc::status::View;
+use vipd_api::problem::Kind;
 use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
 use vipd_api::routes::is_leftover;
@@ -167,6 +168,15 @@ const ROWS: &[Row] = &[
         name: "vipd_outage_suspected",
         help: "1 if this member cannot know whether clients are served, but a route probably points to a member that does not serve",
         read: Always(|s| s.status.outage_suspected.into()),
+    },
+    Row {
+        name: "vipd_problem",
+        help: "1 for the key of each problem that makes vipctl status say degraded; absent on a follower, whose vipctl shows the \
+               leader's view",
+        read: ByLabels(&["key"], |s| {
+            let is_follower = s.engine().raft().role != Role::Leader && s.view.has_quorum();
+            if is_follower { Vec::new() } else { problems(&s.status) }
+        }),
     },
     Row {
         name: "vipd_learner_for_seconds",
@@ -338,6 +348,11 @@ fn seconds_left(lifetime: Lifetime) -> f64 {
     lifetime.seconds_left(clock::wall()) as f64
 }
 
+fn problems(status: &Status) -> Vec<Sample> {
+    let has = |kind| status.problem_details.iter().any(|problem| problem.kind() == kind);
+    Kind::errors().map(|kind| sample([kind.into_str()], has(kind).into())).collect()
+}
+
 fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     let problem = snapshot.report.peer.disk;
     vec![
@@ -381,6 +396,20 @@ fn served_from_other_zones(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// `tests/pack/shipped_files.rs` shows that each such series raises an alert.
+    #[test]
+    fn each_problem_that_degrades_the_cluster_has_a_series() {
+        use vipd_api::problem::Severity;
+        for kind in Kind::VARIANTS {
+            let problem = vipd_api::proto::Problem::new(*kind, "something is wrong");
+            let expected = (problem.severity() == Severity::Error).then(|| sample([&problem.key], 1.0));
+            let mut status = Status::default();
+            status.add_problem(problem);
+            let raised = problems(&status).into_iter().filter(|(_, value)| *value > 0.0);
+            assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected));
+        }
+    }
 
     /// If these gauges started at 0, an alert would conclude that the member does not serve.
     #[test]

@@ -10,6 +10,8 @@ use vipd_model::{Declared, DeclaredPart, Disk, Health, Lack, Part, PartState};
 /// How many declared ports get an entry of their own. An entry takes six times the space of a number.
 const PORT_ENTRIES_MAX: usize = 64;
 
+const BACKEND: &str = "backend";
+
 const EMPTY: PartState = PartState::Lacking(Lack::Empty);
 const MISSING: PartState = PartState::Lacking(Lack::Missing);
 
@@ -33,11 +35,24 @@ pub fn read_health(member: &proto::Member) -> Health {
     }
 }
 
+impl proto::DeclaredPart {
+    pub fn is_backend(&self) -> bool {
+        self.kind == BACKEND
+    }
+
+    pub fn state(&self) -> PartState {
+        match PartState::of_word(&self.state) {
+            MISSING if self.has_servers == Some(false) => EMPTY,
+            state => state,
+        }
+    }
+}
+
 pub fn declared(declared: &Declared) -> proto::Declared {
     let entry = |entry: &DeclaredPart| {
         let (kind, name) = match &entry.part {
             Part::Port(port) => ("port", port.to_string()),
-            Part::Backend(name) => ("backend", name.clone()),
+            Part::Backend(name) => (BACKEND, name.clone()),
             Part::Vip(vip) => ("vip", vip.to_string()),
             Part::ElasticIps => ("elastic-ips", String::new()),
         };
@@ -49,6 +64,8 @@ pub fn declared(declared: &Declared) -> proto::Declared {
             state: state.into_str().to_owned(),
             expected: entry.is_expected,
             has_servers: entry.has_servers,
+            servers_up: None,
+            servers: None,
         }
     };
     let (mut parts, mut more_ports) = (Vec::new(), BTreeMap::<_, Vec<u32>>::new());
@@ -75,16 +92,17 @@ pub fn read_declared(member: &proto::Member) -> Declared {
     let read = |entry: &proto::DeclaredPart| {
         let part = match entry.kind.as_str() {
             "port" => Part::Port(entry.name.parse().ok()?),
-            "backend" => Part::Backend(entry.name.clone()),
+            BACKEND => Part::Backend(entry.name.clone()),
             "vip" => Part::Vip(entry.name.parse().ok()?),
             "elastic-ips" => Part::ElasticIps,
             _ => return None,
         };
-        let state = match PartState::of_word(&entry.state) {
-            MISSING if entry.has_servers == Some(false) => EMPTY,
-            state => state,
-        };
-        Some(DeclaredPart { part, state, is_expected: entry.expected, has_servers: entry.has_servers })
+        Some(DeclaredPart {
+            part,
+            state: entry.state(),
+            is_expected: entry.expected,
+            has_servers: entry.has_servers,
+        })
     };
     let more_ports = list.more_ports.iter().flat_map(|group| {
         let state = PartState::of_word(&group.state);

@@ -3,6 +3,7 @@
 //! `tone` colours text by enclosing it in zero-width marker characters, which do not affect column widths. When the
 //! text is printed, the markers are converted to escape sequences, or removed if colour is disabled.
 
+use std::borrow::Cow;
 use std::os::fd::AsFd;
 
 use anstream::ColorChoice;
@@ -70,6 +71,10 @@ impl Width {
         Self(size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0))
     }
 
+    pub const fn of_columns(columns: usize) -> Self {
+        Self(Some(columns))
+    }
+
     pub fn of_stdout() -> Self {
         Self::of(std::io::stdout())
     }
@@ -131,15 +136,20 @@ pub fn wrap_long_lines(page: &str) -> String {
 }
 
 /// A column's heading and its alignment.
-pub struct Column(&'static str, CellAlignment);
+pub struct Column(Cow<'static, str>, CellAlignment);
 
 impl Column {
     pub const fn left(head: &'static str) -> Self {
-        Self(head, CellAlignment::Left)
+        Self(Cow::Borrowed(head), CellAlignment::Left)
     }
 
     pub const fn right(head: &'static str) -> Self {
-        Self(head, CellAlignment::Right)
+        Self(Cow::Borrowed(head), CellAlignment::Right)
+    }
+
+    /// A column of figures that is named after a member.
+    pub fn of_member(name: &str) -> Self {
+        Self(Cow::Owned(name.to_owned()), CellAlignment::Right)
     }
 }
 

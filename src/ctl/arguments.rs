@@ -18,6 +18,7 @@ Exit codes:
   3  no owner or no majority, or a member that answered fell silent
   4  refused, a precondition does not hold
   5  no endpoint reached
+  6  status knows of an outage, or suspects one
 
 Errors go to standard error as `error: CAUSE` and `next: NEXT`, with -o json to standard output as
 {\"error\":{\"kind\",\"cause\",\"next\"}}.

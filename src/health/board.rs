@@ -56,6 +56,8 @@ pub(super) struct Entry {
     pub liveness: Liveness,
     /// Nothing listens on the runtime socket any more.
     pub has_lost_socket: bool,
+    /// The check keeps a connection to a frontend open.
+    pub holds_connection: bool,
 }
 
 #[derive(Clone)]
@@ -128,6 +130,7 @@ impl Board {
             busy: None,
             liveness: Liveness::Unknown,
             has_lost_socket: false,
+            holds_connection: false,
         });
         let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
         tx.send_replace(state.checkup());
@@ -158,7 +161,7 @@ impl Board {
     pub(super) fn show_reading(&self, reading: Option<Reading>, is_too_large: bool) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.is_too_large = is_too_large;
-        if let Some(Reading { load, delay, no_slot, is_idle, down, process }) = reading {
+        if let Some(Reading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
             state.unread_since = None;
             state.delay = delay.map(|why| (now, why)).or(state.delay.take());
             (state.processes.newest, state.processes.is_reading_outdated) = (process, false);
@@ -188,6 +191,11 @@ impl Board {
         self.state.lock().proxies_down.is_some()
     }
 
+    /// How many of HAProxy's connections belong to the health checks.
+    pub(super) fn own_connections(&self) -> u64 {
+        self.state.lock().entries.iter().map(|entry| u64::from(entry.holds_connection)).sum()
+    }
+
     pub(super) fn was_idle_within(&self, age: Duration) -> bool {
         self.state.lock().idle_at.is_some_and(|at| at.elapsed() <= age)
     }
@@ -201,6 +209,7 @@ impl Board {
         let tx = Arc::clone(&self.tx);
         tokio::spawn(async move {
             tokio::select! {
+                biased;
                 () = tx.closed() => {}
                 () = task => {}
             }
@@ -294,6 +303,7 @@ mod tests {
                     is_idle: true,
                     down: ProxiesDown::default(),
                     process,
+                    sample: crate::counts::Sample::default(),
                 }),
                 false,
             );

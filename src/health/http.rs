@@ -127,6 +127,10 @@ impl HttpCheck {
         Self { url: url.to_owned(), timeout, target, counts_each, held: None, asking: None, held_at: None }
     }
 
+    pub(super) fn holds_connection(&self) -> bool {
+        self.held.is_some() || self.asking.is_some()
+    }
+
     /// Returns when the held connection closes. Never returns if none is held. Cancel-safe.
     pub(super) async fn closed(&mut self) {
         if let Some(held) = &mut self.held

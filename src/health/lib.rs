@@ -11,7 +11,8 @@
 //!   RuntimeSocket --Probe--> Judge --Assessment--+
 //!   HttpCheck ------Probe--> Judge --Assessment--+--> Board --> watch<Checkup> --> driver
 //!   TcpCheck -------Probe--> Judge --Assessment--+
-//!   proxies::Reader -----------------Reading--+
+//!   proxies::Reader ---+----------------Reading--+
+//!                      '--Sample--> counts --> watch<ServiceCounts> --> reports
 //! ```
 //!
 //! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
@@ -22,6 +23,7 @@
 #![warn(unreachable_pub)]
 
 mod board;
+mod counts;
 pub mod external;
 mod first_checks;
 mod http;
@@ -48,6 +50,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::board::{Board, Entry};
+use self::counts::Sample;
 use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
 use self::judge::{Assessment, Judge, Probe};
@@ -60,7 +63,7 @@ use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
 use self::traffic::Meter;
 use vipd_config::{HealthConfig, InForce};
-use vipd_model::Checkup;
+use vipd_model::{Checkup, ServiceCounts};
 use vipd_runtime::fault;
 use vipd_runtime::send_if_changed;
 
@@ -68,6 +71,11 @@ use vipd_runtime::send_if_changed;
 /// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
 /// assessment. Each failure reason names the check that produced it.
 pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
+    spawn_with(config, watch::Sender::default())
+}
+
+/// `samples` gets the figures of each reading.
+fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> watch::Receiver<Checkup> {
     let mut checks = Vec::new();
     if let Some(path) = &config.haproxy_socket {
         checks.push(Check::Socket(RuntimeSocket::new(path.clone(), config.timeout)));
@@ -93,7 +101,8 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     if let Some(path) = &config.haproxy_socket {
         let meter = Meter::new(config.http.as_ref().map(|_| config.interval));
         let reader = Reader::new(config.required_backends.clone(), meter);
-        board.run_while_read(read_proxies(path.clone(), reader, board.clone(), Arc::clone(&reading_due)));
+        let is_due = Arc::clone(&reading_due);
+        board.run_while_read(read_proxies(path.clone(), reader, board.clone(), is_due, samples));
     }
     for (place, check) in checks.into_iter().enumerate() {
         let runner = Runner {
@@ -112,9 +121,16 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
 
 /// Like [`spawn`], but restarts the checks when their configuration changes. The old assessment stays in effect for up to
 /// 5 s while the new checks reach their first assessment. This keeps the reload itself from moving the VIP.
-pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
+///
+/// `counts` gets the figures for `status`. They have a channel of their own, so that their changes do not wake the engine.
+pub fn follow(
+    mut config: watch::Receiver<InForce>,
+    counts: watch::Sender<Option<ServiceCounts>>,
+) -> watch::Receiver<Checkup> {
+    let samples = watch::Sender::default();
+    tokio::spawn(counts::publish(samples.subscribe(), config.clone(), counts));
     let mut wanted = config.borrow_and_update().config.health.clone();
-    let mut assessments = spawn(&wanted);
+    let mut assessments = spawn_with(&wanted, samples.clone());
     let (tx, rx) = watch::channel(assessments.borrow_and_update().clone());
     tokio::spawn(async move {
         loop {
@@ -128,7 +144,9 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
                     let newer = config.borrow_and_update().config.health.clone();
                     if newer != wanted {
                         wanted = newer;
-                        assessments = spawn(&wanted);
+                        assessments = spawn_with(&wanted, samples.clone());
+                        // The new settings may have no runtime socket.
+                        samples.send_replace(None);
                         let judged = assessments.wait_for(|checkup| !checkup.health.is_unknown());
                         let _ = tokio::time::timeout(FIRST_ASSESSMENT_WAIT, judged).await;
                         assessments.mark_changed();
@@ -233,7 +251,9 @@ impl Runner {
             let (assessment, spread) =
                 (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
             let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();
-            self.board.show(self.place, Entry { assessment, spread, busy, liveness, has_lost_socket });
+            let holds_connection = matches!(&self.check, Check::Http(http) if http.holds_connection());
+            let entry = Entry { assessment, spread, busy, liveness, has_lost_socket, holds_connection };
+            self.board.show(self.place, entry);
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
@@ -279,11 +299,19 @@ impl Runner {
     }
 }
 
-async fn read_proxies(path: PathBuf, reader: Reader, board: Board, is_due: Arc<Notify>) {
+async fn read_proxies(
+    path: PathBuf,
+    reader: Reader,
+    board: Board,
+    is_due: Arc<Notify>,
+    samples: watch::Sender<Option<Sample>>,
+) {
     let reader = Arc::new(Mutex::new(reader));
     loop {
         let started = Instant::now();
-        let attempt = proxies::read(&reader, &path, |load| board.show_load(load)).await;
+        let mut attempt = proxies::read(&reader, &path, |load| board.show_load(load)).await;
+        let sample = attempt.reading.as_mut().map(|reading| std::mem::take(&mut reading.sample));
+        samples.send_replace(sample.map(|sample| sample.without_connections(board.own_connections())));
         board.show_reading(attempt.reading, attempt.is_too_large);
         if !board.knows_proxies() {
             reader.lock().on_haproxy_lost();

@@ -91,6 +91,7 @@ mod tests {
                     busy: None,
                     liveness: Liveness::of(check, probe),
                     has_lost_socket: false,
+                    holds_connection: false,
                 });
             } else {
                 external.insert("disk".to_owned(), Checkup::from(judge(probe).assessment()));

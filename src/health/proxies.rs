@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::counts::Sample;
 use super::first_checks::{self, Evidence, Restored};
 use super::load::{self, Load};
 use super::query::{self, Unread, ask};
@@ -57,6 +58,8 @@ pub(super) struct Reading {
     pub down: ProxiesDown,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
+    /// This goes to `status`, and never into a [`vipd_model::Checkup`].
+    pub sample: Sample,
 }
 
 /// Reads the state of one HAProxy, across its reloads.
@@ -213,6 +216,8 @@ impl Reader {
         } else {
             Pending::default()
         };
+        let is_shown = |name: &str| self.required.contains(name) && !pending.unchecked.contains(name);
+        let sample = Sample::of(info, &proxies, servers, is_shown);
         let unknown = self.bridge_first_checks(now, info.number("Pid"), &pending, &mut proxies);
         let watched = self.watched(&pending.evidence);
         let table = Table {
@@ -233,6 +238,7 @@ impl Reader {
             is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
             down,
             process: info.process(),
+            sample,
         })
     }
 

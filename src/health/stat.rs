@@ -78,6 +78,8 @@ impl Usage {
 /// A frontend or a backend. A `listen` section appears as both a frontend and a backend.
 pub(super) struct Proxy<'a> {
     pub name: &'a str,
+    /// The number by which `show stat` selects this proxy.
+    pub id: u64,
     pub is_frontend: bool,
     /// The proxy is down, stopped or paused. HAProxy reports a backend without any server as `UP`.
     pub is_down: bool,
@@ -87,6 +89,8 @@ pub(super) struct Proxy<'a> {
     pub has_servers: bool,
     /// Only backup servers take requests.
     pub is_on_backups: bool,
+    /// The active and backup servers that take requests.
+    pub servers_up: u64,
     pub sessions: Usage,
     pub rate: Usage,
     pub queued: u64,
@@ -98,25 +102,27 @@ pub(super) struct Proxy<'a> {
 
 impl<'a> Proxy<'a> {
     #[rustfmt::skip]
-    pub(super) const COLUMNS: [&'static str; 28] = [
+    pub(super) const COLUMNS: [&'static str; 29] = [
         "pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck",
         "econ", "stot", "req_tot", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other",
         "ereq", "dreq", "dcon", "dses", "intercepted", "cli_abrt", "bout",
-        "qtime", "mode",
+        "qtime", "mode", "iid",
     ];
 
-    fn of_row([name, kind, status, numbers @ .., queue_time, mode]: [&'a str; 28]) -> Option<Self> {
+    fn of_row([name, kind, status, numbers @ .., queue_time, mode, id]: [&'a str; 29]) -> Option<Self> {
         let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, counts @ ..] =
             numbers.map(number);
         let without_mark = status.strip_suffix(" (UNPUB)");
         let is_down = matches!(without_mark.unwrap_or(status), "DOWN" | "STOP" | "PAUSED");
         matches!(kind, "FRONTEND" | "BACKEND").then_some(Self {
             name,
+            id: number(id),
             is_frontend: kind == "FRONTEND",
             is_down,
             is_unpublished: without_mark.is_some(),
             has_servers: kind == "BACKEND" && (active > 0 || backups > 0 || is_down),
             is_on_backups: active == 0 && backups > 0,
+            servers_up: sum([active, backups]),
             sessions: Usage { used: sessions, limit: sessions_limit },
             rate: Usage { used: rate, limit: rate_limit },
             queued,

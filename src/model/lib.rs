@@ -26,6 +26,7 @@ mod release;
 pub mod route;
 mod route_key;
 mod secret;
+mod service_counts;
 mod shared_text;
 
 pub use checkup::{
@@ -43,6 +44,7 @@ pub use port_set::{PORTS_MAX, PortSet};
 pub use release::{Release, UPGRADE_ADVICE};
 pub use route_key::{Resource, RouteKey};
 pub use secret::Secret;
+pub use service_counts::{ServerCount, ServiceCounts};
 use shared_text::SharedText;
 
 /// The delay between the campaigns of successive candidates, which start in order of preference. It covers two round

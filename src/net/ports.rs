@@ -128,6 +128,16 @@ pub async fn is_connected(client: SocketAddr, service: SocketAddr) -> io::Result
     Ok(all.get(&service.port()).is_some_and(|clients| clients.contains(&client)))
 }
 
+/// Counts the established connections from other hosts to `addresses`. This call blocks.
+pub fn count_connections(addresses: &[IpAddr]) -> io::Result<u64> {
+    let mut count = 0;
+    sock_diag::list_at(addresses, StateFlags::ESTABLISHED, |socket| {
+        let id = &socket.header.socket_id;
+        count += u64::from(id.source_address != id.destination_address);
+    })?;
+    Ok(count)
+}
+
 fn clients(served: &[IpAddr]) -> io::Result<Clients> {
     let mut found = Clients::new();
     let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;

@@ -63,7 +63,7 @@ use vipd_engine::decide::{
 use vipd_engine::ledger::cause;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
-use vipd_model::{Incarnation, Member, Name, Vip};
+use vipd_model::{Incarnation, Member, Name, ServiceCounts, Vip};
 use vipd_net::NetError;
 use vipd_raft::{Consensus, Heard};
 use vipd_runtime as runtime;
@@ -105,6 +105,8 @@ pub struct Adapters<C, N> {
     pub blockers: watch::Receiver<Vec<proto::Blocker>>,
     /// What this member knows of HAProxy's files.
     pub haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
+    /// The figures that `status` shows of this member's service. The next report takes them along, so they are no event.
+    pub counts: watch::Receiver<Option<ServiceCounts>>,
     /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
     pub stamp: watch::Sender<Stamp>,
     /// The driver's event queue. Spawned tasks send their results here.
@@ -420,6 +422,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             unmanaged: &self.adapters.unmanaged,
             blockers: &self.adapters.blockers,
             haproxy_cfg: &self.adapters.haproxy_cfg,
+            counts: &self.adapters.counts,
         }
     }
 

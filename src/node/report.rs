@@ -15,8 +15,8 @@ use vipd_engine::decide::{
     Aws, Contact, Forwarding, Haproxy, Peer, Ports, RelayReport, RelayStatus, Report, Requests, Tally,
 };
 use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Time, cut, millis,
-    truncate,
+    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, ServiceCounts, Time, cut,
+    millis, truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 
@@ -60,11 +60,35 @@ pub fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
-        || (&old.backends, &old.declared, &old.blockers) != (&new.backends, &new.declared, &new.blockers)
+        || (&old.backends, &old.blockers) != (&new.backends, &new.blockers)
+        || !has_same_parts(old, new)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
         || (&old.revocation_digest, &old.certificate_serial)
             != (&new.revocation_digest, &new.certificate_serial)
+}
+
+/// Compares the declared parts without their numbers of servers, which can wait.
+fn has_same_parts(old: &proto::Member, new: &proto::Member) -> bool {
+    fn state(part: &proto::DeclaredPart) -> impl PartialEq {
+        let proto::DeclaredPart { kind, name, state, expected, has_servers, servers_up: _, servers: _ } =
+            part;
+        (kind, name, state, expected, has_servers)
+    }
+    let (Some(old), Some(new)) = (&old.declared, &new.declared) else { return old.declared == new.declared };
+    old.more_ports == new.more_ports && old.parts.iter().map(state).eq(new.parts.iter().map(state))
+}
+
+/// Adds the figures that `status` shows. [`read`] skips them, so they reach no member's engine.
+pub fn with_counts(mut member: proto::Member, counts: &ServiceCounts) -> proto::Member {
+    member.connections = Some(counts.connections);
+    let parts = member.declared.iter_mut().flat_map(|declared| &mut declared.parts);
+    for backend in parts.filter(|part| part.is_backend()) {
+        if let Some(servers) = counts.backends.get(&backend.name) {
+            (backend.servers_up, backend.servers) = (Some(servers.up), servers.total);
+        }
+    }
+    member
 }
 
 /// Writes this member's report. A time becomes an age, because the members' clocks cannot be compared.

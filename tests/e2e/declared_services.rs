@@ -1,7 +1,10 @@
 //! Clients get the ports and backends that the operator has declared.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
+use crate::harness::haproxy::MasterWorker;
 use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, until};
 use crate::harness::machine::whole;
 use crate::harness::status::others;
@@ -91,4 +94,74 @@ fn clients_fail_over_with_every_port_declared() {
     assert!(lab.status(&owner).unwrap().has_problem("port-unbound", others(&owner)[0]));
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     lab.client_reaches(&lab.wait_for_takeover_from(&owner));
+}
+
+/// Waits until the row `label` of the owner's status has the cells that `cell` gives for the members.
+fn wait_for_row(lab: &Lab, owner: &str, label: &str, cell: impl Fn(&str) -> &'static str) {
+    let expected = format!("{label} {}", MEMBERS.map(cell).join(" "));
+    until(&expected, BOUND * 3, || {
+        let screen = lab.screen(owner);
+        holds(screen.lines().any(|line| line.split_whitespace().eq(expected.split(' '))), || screen)
+    });
+}
+
+/// The required backend has three servers. Its clients arrive at port 8443, and end at az-c.
+fn lab_with_pool(name: &str) -> Lab {
+    let options = ["--no-vipd", "--set", "health.required_backends=[\"pool\"]"];
+    let lab = Lab::up_with(name, &[&options[..], &LONG_CHECK_TIMEOUT[..]].concat());
+    let servers = ["one", "two", "three"].map(|name| format!(" server {name} 10.0.3.10:8080\n"));
+    let pool = format!("listen pool\n mode tcp\n timeout server 1h\n bind *:8443\n{}", servers.concat());
+    lab.start_with_frontends(&pool, |_| {});
+    lab
+}
+
+#[test]
+fn status_shows_servers_and_connections() {
+    let lab = lab_with_pool("service");
+    let first = lab.steady();
+    let owner = others(&first)[0];
+    let haproxy = MasterWorker::start(&lab, owner);
+    lab.wait_for_service();
+    lab.ok(&["vipctl", &first, "--", "transfer-leader", "--to", owner, "--wait", "20s"]);
+
+    lab.haproxy_command(&first, "set server pool/two state maint");
+    wait_for_row(&lab, owner, "backend pool", |member| if member == first { "2 of 3" } else { "3 of 3" });
+    let clients = lab.clients_at(&format!("{VIP}:8443"), 4);
+    let connections = |member: &str| if member == owner || member == "az-c" { "4" } else { "0" };
+    wait_for_row(&lab, owner, "connections", connections);
+
+    // Only the new worker has all servers up, so the row shows that the report is about that process.
+    lab.haproxy_command(owner, "set server pool/two state maint");
+    wait_for_row(&lab, owner, "backend pool", |member| {
+        if member == first || member == owner { "2 of 3" } else { "3 of 3" }
+    });
+    haproxy.signal_reload();
+    wait_for_row(&lab, owner, "backend pool", |member| if member == first { "2 of 3" } else { "3 of 3" });
+    wait_for_row(&lab, owner, "connections", connections);
+    clients.end().unwrap();
+    wait_for_row(&lab, owner, "connections", |_| "0");
+}
+
+#[test]
+#[ignore = "release: it waits until vipd no longer reads the servers of a new HAProxy"]
+fn status_counts_the_servers_of_a_settled_haproxy() {
+    let lab = lab_with_pool("settled");
+    let owner = lab.steady();
+    let [restarted, shrunk] = others(&owner)[..] else { panic!("three members") };
+    until("every HAProxy is two minutes old", Duration::from_mins(3), || {
+        std::thread::sleep(Duration::from_secs(1));
+        let info = lab.haproxy_response("az-c", "show info");
+        let uptime = info.lines().find_map(|line| line.strip_prefix("Uptime_sec: ")).unwrap();
+        holds(uptime.parse::<u64>().unwrap() > 122, || uptime.to_owned())
+    });
+    lab.ok(&["kill", restarted, "--only", "vipd"]);
+    lab.haproxy_command(restarted, "set server pool/two state maint");
+    lab.ok(&["start", restarted, "--only", "vipd"]);
+    lab.haproxy_command(shrunk, "set server pool/two state maint");
+    assert_eq!(lab.haproxy_response(shrunk, "del server pool/two"), "Server deleted.");
+    wait_for_row(&lab, &owner, "backend pool", |member| match member {
+        _ if member == restarted => "2 of 3",
+        _ if member == shrunk => "2 of 2",
+        _ => "3 of 3",
+    });
 }

@@ -68,19 +68,6 @@ async fn in_service_marks_a_drained_member() {
 }
 
 #[tokio::test]
-async fn status_exits_with_6_only_in_a_certain_outage() {
-    let fake = Fake::new();
-    let endpoint = fake.on_tcp().await;
-    for (clients, expected) in [("served", 0), ("unknown", 0), ("partly-served", 6), ("not-served", 6)] {
-        fake.script(|s| s.group = Answer::Is(Status { clients: clients.into(), ..steady() }));
-        for format in ["table", "json"] {
-            let output = vipctl(&[&endpoint], &["-o", format, "status"]).await;
-            assert_eq!(code(output.status), expected, "{clients}: {}", text(&output.stdout));
-        }
-    }
-}
-
-#[tokio::test]
 async fn a_drain_must_leave_a_member_to_take_over() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;

@@ -23,6 +23,7 @@ mod init;
 mod members;
 mod mistakes;
 mod orders;
+mod paging;
 mod pipes;
 mod report;
 mod rescue;
@@ -81,10 +82,7 @@ async fn frozen() -> (TcpListener, String) {
 async fn status_for_people() {
     let endpoint = Fake::new().on_tcp().await;
     let output = vipctl(&[&endpoint], &["status"]).await;
-    let bars =
-        |before: usize, bar: &str, after: usize| format!("{}{bar}{}", " ".repeat(before), " ".repeat(after));
-    let expected = format!(
-        "\
+    let expected = "\
 edge  steady   owner az-b   leader az-b   term 7   epoch 93   seen by az-b
 
 MEMBER  ZONE        ROLE      HEALTH   REACHED  VIP  LAG  PRIO  ENI     VERSION
@@ -99,20 +97,7 @@ VIP               ROUTE TABLE  TARGET  MEMBER  STATE   IN SYNC
 192.168.77.10/32  rtb-0b       eni-0b  az-b    active  yes
 
 last move  2026-11-22T10:00:00.000Z  failover az-a -> az-b in 212 ms, term 7: leader lost
-  detect  {}    170 ms
-  elect   {}    4.0 ms
-  claim   {}    3.0 ms
-  address {}    1.0 ms
-  route   {}     30 ms
-  verify  {}    4.0 ms
-",
-        bars(0, &"█".repeat(37), 9),
-        bars(37, "█", 8),
-        bars(38, "▏", 7),
-        bars(38, "█", 7),
-        bars(39, "██████", 1),
-        bars(45, "█", 0),
-    );
+";
     assert_eq!(text(&output.stdout), expected);
     assert_eq!(text(&output.stderr), "");
     assert_eq!(code(output.status), 0);
@@ -160,7 +145,7 @@ async fn status_names_what_is_wrong() {
         !lines.iter().any(|line| line.contains("is not allowed to become the owner")),
         "drained says it already"
     );
-    assert_eq!(code(output.status), 0);
+    assert_eq!(code(output.status), 6, "a route is stuck");
 }
 
 #[tokio::test]

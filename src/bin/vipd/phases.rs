@@ -20,8 +20,8 @@ use vipd_diagnosis::host::Root;
 use vipd_doctor::{Doctor, Place};
 use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, Stop};
 use vipd_health as health;
-use vipd_model::Vip;
 use vipd_model::route::UnmanagedRoute;
+use vipd_model::{ServiceCounts, Vip};
 use vipd_net::ports::KernelProber;
 use vipd_net::{LoopGuard, may_configure};
 use vipd_node::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
@@ -214,6 +214,7 @@ struct Host {
     present: watch::Receiver<BTreeSet<Vip>>,
     loops: LoopGuard,
     doctor: Arc<Doctor>,
+    counts: watch::Receiver<Option<ServiceCounts>>,
 }
 
 struct Found {
@@ -281,12 +282,13 @@ impl Daemon {
             Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await?;
         leftovers::remove(&self.config, &addresses, &self.timeline).await;
         let loops = LoopGuard::set(vip.addresses.clone());
+        let (counted, counts) = watch::channel(None);
         let doctor = Arc::new(Doctor {
             in_force: self.in_force.subscribe(),
             place: OnceLock::new(),
             health: health::external::serve(
                 self.in_force.subscribe(),
-                health::follow(self.in_force.subscribe()),
+                health::follow(self.in_force.subscribe(), counted),
             )?,
             waits: starting.waits().subscribe(),
             root: Root::new("/"),
@@ -305,7 +307,7 @@ impl Daemon {
         if self.config.metrics_listen.is_some() {
             tokio::spawn(ena::export(self.metrics.clone()));
         }
-        Ok(Host { addresses, present, loops, doctor })
+        Ok(Host { addresses, present, loops, doctor, counts })
     }
 
     /// Notifies systemd that vipd is ready. vipd does not wait for the cluster first, because the other members may start
@@ -425,7 +427,7 @@ impl Daemon {
     async fn serve(
         self,
         Queues { events, queries }: Queues,
-        Host { addresses, present, loops, doctor }: Host,
+        Host { addresses, present, loops, doctor, counts }: Host,
         Found { local_host, cloud, consensus }: Found,
         unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
         path: &Path,
@@ -476,6 +478,7 @@ impl Daemon {
             unmanaged,
             blockers: doctor.blockers.subscribe(),
             haproxy_cfg: doctor.haproxy_cfg.subscribe(),
+            counts,
         };
         let mut running = tokio::spawn(Driver::new(adapters, engine, self.readiness).run(inputs));
         let what = tokio::select! {

@@ -32,7 +32,7 @@ use vipd_api::words::ClusterState;
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
 use vipd_model::route::UnmanagedRoute;
-use vipd_model::{EniId, Name, Time, WallMs, millis};
+use vipd_model::{EniId, Name, ServiceCounts, Time, WallMs, millis};
 use vipd_raft::{DataLoss, Heard, Stray};
 use vipd_runtime::dns::Unresolved;
 use vipd_transport::tls::Credentials;
@@ -91,6 +91,8 @@ pub struct View<'a> {
     pub blockers: &'a watch::Receiver<Vec<proto::Blocker>>,
     /// What this member knows of HAProxy's files.
     pub haproxy_cfg: &'a watch::Receiver<Option<proto::HaproxyCfg>>,
+    /// This member's connections and servers.
+    pub counts: &'a watch::Receiver<Option<ServiceCounts>>,
 }
 
 /// What the clients get.

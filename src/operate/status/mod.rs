@@ -1,12 +1,13 @@
 //! `vipctl status`
 
+mod outage;
 pub(crate) mod page;
+mod service;
 mod watch;
 
 use std::process::ExitCode;
 
 use clap::Args;
-use vipd_api::verdict::Verdict;
 use vipd_cli::console::Output;
 use vipd_cli::error::Error;
 use vipd_client::Client;
@@ -16,11 +17,10 @@ use crate::view;
 /// Show whether clients are served, what is wrong, and what to do
 ///
 /// Each line that begins with ! is one problem, the most urgent first, next: is the step to take, and note: adds a remark. The members,
-/// the routes and the last move follow. Without a majority, the command prints the contacted member's own view and exits
-/// with 3. With -o json, no error message follows that view. With a majority, it exits with 6 if the clients are not-served
-/// or partly-served.
+/// the service, the routes and the last move follow. The table of the service has each member's open connections, and how many
+/// servers of each required backend are up there.
 ///
-/// With more than 16 routes, equal routes share a row, and similar problems are counted. vipctl routes and -o json list them all.
+/// With more than 16 routes or 8 backends, rows are folded, and similar problems are counted. -o json lists them all.
 #[derive(Args)]
 #[command(after_help = "\
 The state of the cluster, the first that applies:
@@ -36,6 +36,13 @@ What the clients get:
   not-served           no route points to a member that serves
   probably-not-served  a route points to a target that seems unable to serve (in JSON: unknown, and outage_suspected)
   unknown              vipd cannot tell, so try the VIP from a client
+
+Exit codes:
+  0  no outage is known or suspected, although the cluster may be degraded
+  3  there is no majority, so this is only the contacted member's own view
+  5  no member was reached
+  6  clients are not-served, partly-served or probably-not-served; or a route is stuck at the wrong
+     target, no member may own the VIP, or every HAProxy is unhealthy
 
 Examples:
   vipctl status
@@ -57,6 +64,6 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     let view = view::look(client, &mut None).await?;
     output.print(&view.status, || page::text(&view.status))?;
     let code = view.finish(output);
-    let is_outage = Verdict::of(&view.status).are_served() == Some(false);
+    let is_outage = outage::is_outage(&view.status);
     Ok(if code == ExitCode::SUCCESS && is_outage { ExitCode::from(OUTAGE_EXIT_CODE) } else { code })
 }

@@ -13,6 +13,7 @@ use vipd_api::words::{ClusterState, HealthState, MemberRole, RouteState};
 use vipd_cli::render::{self, Column, Tone, Width, clean, dash, tone};
 use vipd_model::cut;
 
+use super::service;
 use crate::{fold, moves};
 
 /// When the status lists problems, the reason for the last move is truncated to this many characters.
@@ -44,6 +45,7 @@ pub(super) fn text(status: &Status) -> String {
     }
     page.push('\n');
     page.push_str(&member_table(status, &problems, width));
+    page.push_str(&service::table(status, width));
     page.push_str(&policy(status));
     if status.vips.iter().any(|vip| !vip.routes.is_empty()) {
         page.push('\n');
@@ -62,9 +64,6 @@ pub(super) fn text(status: &Status) -> String {
         page.push('\n');
         let at = tone(Tone::Dim, &moves::time_ms(&last.at));
         page.push_str(&width.paragraph("last move  ", &format!("{at}  {words}")));
-        if has_room {
-            page.push_str(&moves::waterfall(last));
-        }
     }
     render::wrap_long_lines(&page)
 }

@@ -141,6 +141,7 @@ fn lasting(status: &Status) -> Status {
     for member in &mut status.members {
         member.applied = 0;
         member.lag = 0;
+        member.connections = None;
         member.cloud_seen_ms = None;
         member.wrong_routes.clear();
         member.round_trip_ms = None;
@@ -315,6 +316,7 @@ mod tests {
             ledger_problem: String::new(),
             haproxy_cfg: None,
             timeline_digest: None,
+            connections: Some(tick),
             certificate_serial: String::new(),
             gets_elastic_ip_clients: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),

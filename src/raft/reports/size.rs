@@ -57,12 +57,13 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }
 
-/// Shrinks this member's report to fit the size limits. What the other members need least goes first. Names, addresses and
-/// numbers are kept.
+/// Shrinks this member's report to fit the size limits. What the other members need least goes first. Names and addresses are
+/// kept.
 pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
     let steps = [
         drop_explanations,
         drop_repeats,
+        drop_counts,
         drop_other_backends,
         drop_later_errors,
         cut_ports,
@@ -103,6 +104,14 @@ fn drop_repeats(mine: &mut proto::Member) {
     // The members read the same facts from `declared`.
     if let Some(backends) = &mut mine.backends {
         (backends.up, backends.down, backends.missing) = Default::default();
+    }
+}
+
+/// Only `status` shows these figures, so they must not displace anything by which a member decides.
+fn drop_counts(mine: &mut proto::Member) {
+    mine.connections = None;
+    for part in mine.declared.iter_mut().flat_map(|declared| &mut declared.parts) {
+        (part.servers_up, part.servers) = (None, None);
     }
 }
 

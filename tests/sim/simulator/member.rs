@@ -601,6 +601,7 @@ impl Daemon {
             unmanaged: watch::channel(Vec::new()).1,
             blockers: watch::channel(Vec::new()).1,
             haproxy_cfg: watch::channel(None).1,
+            counts: watch::channel(None).1,
             stamp,
             events: seen_tx,
         };

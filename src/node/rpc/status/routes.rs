@@ -1,5 +1,7 @@
 //! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
 
+use std::time::Duration;
+
 use super::View;
 use vipd_api::errors;
 use vipd_api::problem::{Kind, per_resource};
@@ -8,6 +10,10 @@ use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
 use vipd_model::route::{Destination, Explanation};
 use vipd_model::{AllocationId, Name, Observed, RouteKey, Vip, millis};
+use vipd_runtime::clock;
+
+/// How long a move may leave a route out of sync. The alerts about routes wait as long.
+const MOVE_PATIENCE: Duration = Duration::from_secs(30);
 
 impl View<'_> {
     /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
@@ -79,6 +85,7 @@ impl View<'_> {
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
             is_absent,
+            is_overdue: !in_sync && state != RouteState::Unknown && !self.has_just_moved(),
             // The owner reads the routes again within moments of a move.
             outdated_read_ms: if self.engine.is_owner() {
                 None
@@ -86,6 +93,13 @@ impl View<'_> {
                 self.engine.outdated_read().map(|at| millis(self.now.since(at)))
             },
         }
+    }
+
+    fn has_just_moved(&self) -> bool {
+        let ledger = self.engine.ledger();
+        let claimed = ledger.claim.as_ref().map(|claim| claim.at);
+        let reassigned = ledger.assignment.history.back().map(|entry| entry.at);
+        claimed.max(reassigned).is_some_and(|at| clock::wall().0.abs_diff(at.0) < millis(MOVE_PATIENCE))
     }
 
     fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<Explanation> {

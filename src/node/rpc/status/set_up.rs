@@ -1,5 +1,5 @@
-//! Completes the engine's report with what only the node knows: the member's file, its certificate and its place in the
-//! cluster. No decision reads these fields, so they stay text.
+//! Completes the engine's report with what only the node knows: the member's file, its certificate, its place in the
+//! cluster and the figures of its service. No decision reads these fields, so they stay text.
 
 use super::View;
 use crate::report::{self, texts};
@@ -22,7 +22,7 @@ impl View<'_> {
             .map(|(table, zone)| format!("{table} = {}", zone.as_ref().map_or("none", Name::as_str)));
         let mut own = self.engine.report(self.now);
         own.peer.quarantined = self.quarantined;
-        proto::Member {
+        let me = proto::Member {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role: self.role().into(),
             voter: raft.is_voter(&config.member) && raft.removed.is_none(),
@@ -57,6 +57,10 @@ impl View<'_> {
             unverified_list: self.unverified_list(),
             too_many_lists: self.credentials.is_some_and(Credentials::keeps_too_many_lists),
             ..report::write(&own)
+        };
+        match &*self.counts.borrow() {
+            Some(counts) => report::with_counts(me, counts),
+            None => me,
         }
     }
 

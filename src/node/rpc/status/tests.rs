@@ -75,6 +75,7 @@ struct Scene {
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
     haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
+    counts: watch::Receiver<Option<ServiceCounts>>,
 }
 
 impl Scene {
@@ -131,6 +132,7 @@ impl Scene {
             unmanaged,
             blockers: watch::channel(Vec::new()).1,
             haproxy_cfg: watch::channel(None).1,
+            counts: watch::channel(None).1,
         };
         scene.form_group();
         scene
@@ -214,6 +216,7 @@ impl Scene {
             unmanaged: &self.unmanaged,
             blockers: &self.blockers,
             haproxy_cfg: &self.haproxy_cfg,
+            counts: &self.counts,
         }
     }
 }

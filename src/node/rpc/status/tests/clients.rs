@@ -372,3 +372,17 @@ fn an_outdated_read_shows_its_age() {
     let summary = &vipd_api::routes::out_of_sync(&status)[0].summary;
     assert!(summary.ends_with("pointed to eni-0a (active) 12 s ago, before the last move"), "{summary}");
 }
+
+#[test]
+fn a_wrong_route_is_overdue_unless_a_move_has_just_begun() {
+    let is_overdue = |scene: &Scene| scene.view().status().vips[0].routes[0].is_overdue;
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    assert!(!is_overdue(&scene));
+    scene.read_routes(&[active("eni-0b")]);
+    assert!(is_overdue(&scene));
+    let mut ledger = scene.engine.ledger().clone();
+    ledger.claim.as_mut().unwrap().at = clock::wall();
+    scene.step(Event::Applied { ledger: ledger.into(), index: 9 });
+    assert!(!scene.view().status().vips[0].routes[0].in_sync && !is_overdue(&scene));
+}

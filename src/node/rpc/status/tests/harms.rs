@@ -27,7 +27,7 @@ pub(super) fn declared(parts: &[(&str, &str, &str)], expected: bool) -> Option<p
         name: name.into(),
         state: state.into(),
         expected,
-        has_servers: None,
+        ..proto::DeclaredPart::default()
     };
     Some(proto::Declared { parts: parts.iter().map(part).collect(), ..proto::Declared::default() })
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use vipd_engine::decide::ProbeView;
-use vipd_model::{Backends, Checkup, Lack, Part, PartState, ProxiesDown, REQUIRED_BACKENDS_MAX};
+use vipd_model::{Backends, Checkup, Lack, Part, PartState, ProxiesDown, REQUIRED_BACKENDS_MAX, ServerCount};
 use vipd_raft::truncate_report;
 
 fn list(values: impl Iterator<Item = String>) -> String {
@@ -71,5 +71,42 @@ fn every_port_is_reported_unless_the_check_warns() {
         let scene = scene(ports, 2, 1, 20);
         assert_eq!(scene.config.warnings().iter().any(|warning| warning.contains("may compare only")), warns);
         assert_eq!(truncate_report(scene.view().me()).declared, scene.view().me().declared);
+    }
+}
+
+/// Returns the report of `scene` while it has `count` connections, and as many servers in each backend.
+fn report_with_counts(scene: &mut Scene, count: u32) -> proto::Member {
+    let servers = ServerCount { up: count, total: Some(count) };
+    let backends = scene.config.health.required_backends.iter().map(|name| (name.clone(), servers)).collect();
+    scene.counts = watch::channel(Some(ServiceCounts { connections: count.into(), backends })).1;
+    scene.view().me()
+}
+
+fn engines_view(report: proto::Member) -> Peer {
+    Received::new(truncate_report(report).into(), Time::default(), true).report.peer
+}
+
+#[test]
+fn counts_are_reported_but_are_no_news() {
+    let mut scene = scene(1, 2, 1, 1);
+    let old = report_with_counts(&mut scene, 2);
+    let new = truncate_report(report_with_counts(&mut scene, 3));
+    let parts = &new.declared.as_ref().unwrap().parts;
+    let counted = parts.iter().filter(|part| (part.servers_up, part.servers) == (Some(3), Some(3)));
+    assert_eq!((new.connections, counted.count()), (Some(3), 2));
+    assert!(!crate::report::is_news(&old, &new));
+    let mut lost = new.clone();
+    lost.declared.as_mut().unwrap().parts[1].state = "down".into();
+    assert!(crate::report::is_news(&new, &lost));
+}
+
+/// The sizes of these reports are closer together than the counts are long, so some of these reports fit only without the counts.
+#[test]
+fn counts_displace_nothing_that_an_engine_reads() {
+    for (ports, backends) in (1..=REQUIRED_BACKENDS_MAX).flat_map(|backends| [(1, backends), (10, backends)])
+    {
+        let mut scene = scene(ports, backends, 1, 1);
+        let without = engines_view(scene.view().me());
+        assert_eq!(engines_view(report_with_counts(&mut scene, u32::MAX)), without, "{backends} backends");
     }
 }

@@ -1,0 +1,101 @@
+//! Counts the clients' connections and the required backends' servers, for `status`.
+//!
+//! The routine reading has most figures. It lacks two, which are expensive, and therefore fetched only when they may have
+//! changed: how many servers a backend has (`totals.rs`), and the connections of HAProxy's old workers (`old_workers.rs`).
+
+mod old_workers;
+mod totals;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use self::old_workers::OldWorkers;
+use self::totals::Totals;
+use super::stat::{Info, Proxy, Server};
+use vipd_config::InForce;
+use vipd_model::{ServerCount, ServiceCounts};
+use vipd_runtime::background;
+
+/// The figures in one reading of HAProxy's newest process.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Sample {
+    pid: u64,
+    connections: u64,
+    backends: BTreeMap<String, Backend>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Backend {
+    id: u64,
+    /// The total is known only if the reading includes the servers.
+    servers: ServerCount,
+}
+
+impl Sample {
+    /// Takes the backends for whose names `is_shown` holds. `servers` is `None` if they were not read.
+    pub(super) fn of(
+        info: &Info<'_>,
+        proxies: &[Proxy<'_>],
+        servers: Option<&[Server<'_>]>,
+        is_shown: impl Fn(&str) -> bool,
+    ) -> Self {
+        let totals = servers.map(totals::by_backend);
+        let mut backends = BTreeMap::new();
+        for proxy in proxies.iter().filter(|proxy| !proxy.is_frontend && is_shown(proxy.name)) {
+            let servers = ServerCount {
+                up: u32::try_from(proxy.servers_up).unwrap_or(u32::MAX),
+                total: totals.as_ref().map(|totals| totals.get(proxy.name).copied().unwrap_or(0)),
+            };
+            backends.insert(proxy.name.to_owned(), Backend { id: proxy.id, servers });
+        }
+        Self { pid: info.number("Pid"), connections: info.number("CurrConns"), backends }
+    }
+
+    /// Leaves out `own` connections, which are no client's.
+    pub(super) fn without_connections(self, own: u64) -> Self {
+        Self { connections: self.connections.saturating_sub(own), ..self }
+    }
+}
+
+/// What is known about one HAProxy process, beyond its latest sample.
+#[derive(Default)]
+struct Process {
+    pid: u64,
+    totals: Totals,
+    old_workers: OldWorkers,
+}
+
+/// Completes each sample and publishes it, until the checks stop. This is a task of its own, so that a slow count delays no
+/// reading.
+pub(super) async fn publish(
+    mut samples: watch::Receiver<Option<Sample>>,
+    in_force: watch::Receiver<InForce>,
+    counts: watch::Sender<Option<ServiceCounts>>,
+) {
+    let mut process = Process::default();
+    while samples.changed().await.is_ok() {
+        let sample = samples.borrow_and_update().clone();
+        let config = in_force.borrow().config.clone();
+        let (Some(sample), Some(socket)) = (sample, &config.health.haproxy_socket) else {
+            counts.send_replace(None);
+            continue;
+        };
+        if sample.pid != process.pid {
+            process = Process { pid: sample.pid, ..Process::default() };
+        }
+        let began = Instant::now();
+        if process.old_workers.is_count_due(began) {
+            let vips: Vec<IpAddr> = config.vip.addresses.iter().map(|vip| vip.ip()).collect();
+            let on_host = background::spawn(move || vipd_net::ports::count_connections(&vips)).await;
+            process.old_workers.note(began..Instant::now(), on_host.flatten().ok(), sample.connections);
+        }
+        process.totals.update(socket, &sample).await;
+        counts.send_replace(Some(ServiceCounts {
+            connections: sample.connections.saturating_add(process.old_workers.connections()),
+            backends: process.totals.complete(&sample),
+        }));
+    }
+}

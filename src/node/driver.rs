@@ -143,6 +143,7 @@ pub struct Driver<C, N> {
     outages: OutageWatch,
     /// When the clients have to be judged again.
     clients_due: vipd_model::Time,
+    frozen_since: Option<vipd_model::Time>,
     /// The last value of [`RelayView::reset_total`].
     reset_total: usize,
     without_majority: Lasting,
@@ -241,6 +242,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             verdict: ChangeLog::default(),
             outages: OutageWatch::default(),
             clients_due: clock::now(),
+            frozen_since: None,
             reset_total: 0,
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
@@ -323,6 +325,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         // reason to keep running.
         self.exit = None;
         self.failures.observe(&event);
+        self.watch_event(now.time, &event);
         let effects = self.engine.step(now, event);
         // A change of the parts comes first in the journal, because it may be the reason for a move in the same step.
         if effects.contains(&Effect::Announce) {
@@ -385,13 +388,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     fn relay(&mut self, view: RelayView) -> Event {
         let before = std::mem::replace(&mut self.reset_total, view.reset_total);
         if view.reset_total > before {
-            self.on_reset()(view.reset_total - before);
+            self.adapters.timeline.record_reset(view.reset_total - before, self.engine.why_connections_end());
         }
         Event::Relay(view)
-    }
-
-    fn on_reset(&self) -> impl FnOnce(usize) + Send + use<C, N> {
-        self.adapters.timeline.on_reset(self.engine.why_connections_end())
     }
 
     fn configured(&mut self, newer: InForce) -> Event {
@@ -453,7 +452,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.change_address(vip, move |net| async move { net.restore(vip).await })
             }
             Effect::RemoveAddress(vip) => {
-                let on_reset = self.on_reset();
+                let why = format!("{} ({})", self.engine.why_connections_end(), vip.ip());
+                let on_reset = self.adapters.timeline.on_reset(why);
                 self.change_address(vip, move |net| async move { net.remove(vip, on_reset).await })
             }
             Effect::RenewAddress(vip) => self.renew_address(vip),

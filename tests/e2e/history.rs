@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::harness::clients::{Expect as _, end_later};
-use crate::harness::lab::{BOUND, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, print_measurement, until};
+use crate::harness::lab::{
+    BOUND, DEFAULT_CHECK_TIMEOUT, LONG_CHECK_TIMEOUT, Lab, MEMBERS, VIP, holds, print_measurement, until,
+};
 use crate::harness::status::others;
 
 /// How far a time in the history may be from the client's.
@@ -101,25 +103,79 @@ fn a_lost_owner_while_ec2_refuses() {
     story(&lab, &MEMBERS, |story| story["outages"][0]["until"] == told["outages"][0]["until"]);
 }
 
-#[test]
-fn an_application_that_is_down_everywhere() {
+/// Returns the lab, and its owner.
+fn with_shop(name: &str, options: &[&str]) -> (Lab, String) {
     let declared =
         ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["shop"]"#];
-    let lab = Lab::up_with("histapp", &[&["--no-vipd"], &declared[..], &LONG_CHECK_TIMEOUT[..]].concat());
+    let lab = Lab::up_with(name, &[&["--no-vipd"], options, &declared[..], &LONG_CHECK_TIMEOUT[..]].concat());
     lab.start_with_frontends(SHOP, |_| {});
     let owner = lab.steady();
     lab.wait_for_service();
-    let point_to = |port: u16| {
-        for member in MEMBERS {
-            lab.haproxy_response(member, &format!("set server shop/one addr 127.0.0.1 port {port}"));
-        }
-    };
+    (lab, owner)
+}
+
+fn point_shop_to(lab: &Lab, members: &[&str], port: u16) {
+    for member in members {
+        lab.haproxy_response(member, &format!("set server shop/one addr 127.0.0.1 port {port}"));
+    }
+}
+
+#[test]
+fn an_application_that_is_down_everywhere() {
+    let (lab, owner) = with_shop("histapp", &[]);
     let seen = failures_during(&lab, &format!("{VIP}:8443"), "/healthz", || {
-        point_to(1);
+        point_shop_to(&lab, &MEMBERS, 1);
         wait_until_told(&lab, &owner, "backend shop");
-        point_to(8404);
+        point_shop_to(&lab, &MEMBERS, 8404);
     });
     assert_one_outage(&lab, &MEMBERS, seen, "backend shop");
+}
+
+/// The client's zone is that of az-a.
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_backend_that_is_down_behind_a_follower() {
+    let (lab, _) = with_shop("histzone", &["--set", "vip.routing=zonal"]);
+    if lab.wait_for_zonal_service() == "az-a" {
+        lab.transfer_to("az-b");
+    }
+    let seen = failures_during(&lab, &format!("{VIP}:8443"), "/healthz", || {
+        point_shop_to(&lab, &["az-a"], 1);
+        std::thread::sleep(TOLERANCE);
+    });
+    assert_one_outage(&lab, &MEMBERS, seen, "backend shop");
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_closed_port_is_an_outage_before_its_move() {
+    let lab = Lab::up("histport");
+    let owner = lab.relay_is_ready();
+    lab.wait_for_all_probes();
+    let seen = failures_during(&lab, &format!("{VIP}:8080"), "/", || {
+        lab.drop_arriving(&owner, "tcp dport 8080");
+        lab.wait_for_takeover_from(&owner);
+    });
+    assert_one_outage(&lab, &MEMBERS, seen, "8080");
+}
+
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_frozen_former_owner_resets_each_connection_once() {
+    let lab = Lab::up_with("histfrozen", &DEFAULT_CHECK_TIMEOUT);
+    let first = lab.relay_is_ready();
+    let pool = lab.clients(10);
+    lab.ok(&["freeze", &first, "--only", "haproxy"]);
+    lab.wait_for_takeover_from(&first);
+    until("the address is removed", BOUND * 3, || holds(!lab.has_address(&first), String::new));
+    end_later(pool).assert_senders_were_reset("HAProxy is frozen");
+    let told = story(&lab, &MEMBERS, |story| story["resets"][0].is_object());
+    let [reset] = told["resets"].as_array().unwrap().as_slice() else { panic!("{told:#}") };
+    // The kernel has also accepted the clients that came until the move.
+    assert!(
+        reset["connections"].as_u64() >= Some(10) && reset.to_string().contains("does not answer"),
+        "{reset}"
+    );
 }
 
 #[test]
@@ -128,6 +184,8 @@ fn a_limit_that_resets_a_pool() {
     let first = lab.relay_is_ready();
     let second = others(&first)[0];
     let pool = lab.clients(10);
+    assert_eq!(lab.vipctl_json(second, &["drain", "az-x"]).0, 4);
+    assert_eq!(lab.vipctl_json(second, &["transfer-leader", "--dry-run"]).0, 0);
     let drain =
         lab.command(&["vipctl", second, "--", "drain", &first]).env("SUDO_USER", "alice").output().unwrap();
     assert!(drain.status.success(), "{drain:?}");
@@ -140,7 +198,7 @@ fn a_limit_that_resets_a_pool() {
     assert_near("the reset", &reset["at"], reset_at);
     assert!(reset["member"] == first && reset["connections"] == 10, "{reset}");
     assert!(reset["reason"].as_str().unwrap().contains("relay.limit_s"), "{reset}");
-    let request = &told["requests"][0];
+    let [request] = told["requests"].as_array().unwrap().as_slice() else { panic!("{told:#}") };
     assert!(
         request["operator"] == "alice (uid 0)" && request["command"] == format!("drain {first}"),
         "{request}"

@@ -500,7 +500,7 @@ impl Daemon {
         loops.lift().await;
         relay.end().await;
         // The last entries, such as a reset during the stop, would be lost with this process.
-        timeline::exchange::once(&self.timeline, &consensus).await;
+        timeline::exchange::exchange_now(&self.timeline, &consensus).await;
         ended
     }
 }

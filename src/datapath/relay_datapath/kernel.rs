@@ -138,10 +138,13 @@ impl Relay for KernelRelay {
     ) -> Result<usize, RelayError> {
         let Host { vips, haproxy_ports, .. } = self.host.clone();
         blocking(move || {
-            let (ports, mut sockets) = (haproxy_ports(), sockets::list(&vips)?);
-            sockets.retain(|socket| sockets::is_haproxys(socket, ports.as_deref()));
-            let count = sockets.len();
-            if is_wanted() { sockets::close(sockets).map(|()| count) } else { Ok(0) }
+            let ports = haproxy_ports();
+            sockets::close(&vips, |listed| {
+                listed.retain(|socket| sockets::is_haproxys(socket, ports.as_deref()));
+                if !is_wanted() {
+                    listed.clear();
+                }
+            })
         })
         .await
     }

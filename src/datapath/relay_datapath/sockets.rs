@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
+use parking_lot::Mutex;
 
 use super::RelayError;
 use vipd_model::Vip;
@@ -32,7 +33,15 @@ pub(super) fn is_haproxys(socket: &SocketId, ports: Option<&[RangeInclusive<u16>
     }
 }
 
-/// Aborts the connections, as `ss --kill` does.
-pub(crate) fn close(sockets: Vec<SocketId>) -> Result<(), RelayError> {
-    sock_diag::destroy(sockets).map_err(|source| RelayError::Io { what: "closing dead connections", source })
+/// Lists the connections to `vips`, and aborts those that `choose` leaves in the list, as `ss --kill` does. Returns their number.
+pub(crate) fn close(vips: &[Vip], choose: impl FnOnce(&mut Vec<SocketId>)) -> Result<usize, RelayError> {
+    // The relay and the removal of an address may close the same connections, and only one of them may count them.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    let mut sockets = list(vips)?;
+    choose(&mut sockets);
+    let count = sockets.len();
+    sock_diag::destroy(sockets)
+        .map_err(|source| RelayError::Io { what: "closing dead connections", source })?;
+    Ok(count)
 }

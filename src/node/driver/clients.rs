@@ -4,59 +4,97 @@ use std::time::Duration;
 
 use super::Driver;
 use crate::rpc::status::Judgement;
-use crate::timeline::{Failure, Sight};
-use vipd_api::proto::Problem;
+use crate::timeline::{Failure, OUTAGE_MIN, Observation};
 use vipd_api::verdict::Verdict;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
-use vipd_engine::decide::{Now, Role};
-use vipd_model::Time;
+use vipd_engine::decide::{Event, Notice, Now, Role};
+use vipd_model::{Name, Time};
 use vipd_runtime::clock;
 
 /// How often the clients are judged while all is well.
 const CALM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval during a move or an outage. A follower checks this often whether it has to judge.
+/// The interval during a move or an outage. News is judged this much later too, so that it does not delay a failover.
 const QUICK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An older silence of a member says nothing about the beginning of an outage, because HAProxy serves without vipd.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// HAProxy's counters are read once a second, so they show a failure this late on average.
-const READING_LAG: Duration = Duration::from_millis(500);
+/// An older failure of a member has begun before the routes led there, or another leader has recorded its beginning.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(20);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
+    /// Judges the clients when that is due. A follower leaves it to the leader, unless it has no majority.
     pub(super) fn watch_clients(&mut self, now: Time) {
         if now < self.clients_due {
             return;
         }
         let has_majority = self.view().has_quorum();
-        let is_leader = self.engine.raft().role == Role::Leader;
-        let judges = is_leader || !has_majority;
+        let judges = self.engine.raft().role == Role::Leader || !has_majority;
         let judgement = judges.then(|| self.view().judgement());
         self.log_verdict(now, judgement.as_ref().map(|judgement| judgement.verdict));
         let failure = judgement.and_then(|judgement| self.failure(now, judgement));
         let is_calm = judges && failure.is_none() && self.engine.ledger().is_in_sync();
         self.clients_due = now + if is_calm { CALM_INTERVAL } else { QUICK_INTERVAL };
-        let sight = Sight { has_majority, is_leader, failure };
-        self.outages.observe(Now { time: now, wall: clock::wall() }, sight, &self.adapters.timeline);
+        let leader = self.engine.raft().leader_name().cloned();
+        let observation = Observation { has_majority, leader, failure };
+        self.outages.observe(Now { time: now, wall: clock::wall() }, observation, &self.adapters.timeline);
     }
 
-    fn failure(&self, now: Time, Judgement { verdict, outage }: Judgement) -> Option<Failure> {
-        let problem = outage.filter(|_| verdict > Verdict::Unknown)?;
-        let own_failures = if self.engine.is_assignee() { self.engine.requests_fail_since() } else { None };
-        let own_failures = own_failures.map(|reading| reading.before(READING_LAG));
-        let first_sign = own_failures.into_iter().chain(self.last_news(now, &problem)).min().unwrap_or(now);
-        Some(Failure { verdict, problem, first_sign })
+    pub(super) fn watch_event(&mut self, now: Time, event: &Event) {
+        if let Event::Health(checkup) = event {
+            // A check has to time out several times before HAProxy counts as frozen.
+            let health = &self.adapters.config.config.health;
+            let first_timeout = self.frozen_since.unwrap_or(now.before(health.timeout * health.fall));
+            self.frozen_since = checkup.is_frozen.then_some(first_timeout);
+        }
+        if matches!(event, Event::Health(_) | Event::Peer(..) | Event::Applied { .. }) {
+            self.clients_due = self.clients_due.min(now + QUICK_INTERVAL);
+        }
     }
 
-    /// When the other member that has `problem` was last heard. It has either reported the problem then, or fallen silent.
-    fn last_news(&self, now: Time, problem: &Problem) -> Option<Time> {
-        let member = problem.members.first()?.parse().ok()?;
-        let report = self.heard.get(&member).map(|(at, _)| *at);
-        let last = report.or(self.exits.get(&member).map(|exit| exit.at))?;
+    /// A closed port or a frozen HAProxy gets its verdict together with the move that ends it, so this is the only moment to see it.
+    pub(super) fn watch_notice(&mut self, now: Time, notice: &Notice) {
+        let member = match notice {
+            Notice::HandingOver { .. } => &self.adapters.config.config.member,
+            Notice::Reassigned { from, .. } => from,
+            _ => return,
+        };
+        if self.first_sign(now, member).is_some_and(|since| now.since(since) >= OUTAGE_MIN) {
+            self.clients_due = now;
+        }
+    }
+
+    /// Since when this member seems to fail its clients.
+    pub(super) fn failing_since(&self) -> Option<Time> {
+        self.engine.failing_since().into_iter().chain(self.frozen_since).min()
+    }
+
+    fn failure(&self, now: Time, judgement: Judgement) -> Option<Failure> {
+        let Judgement { verdict, outage, failing_members } = judgement;
+        if verdict <= Verdict::Unknown {
+            return None;
+        }
+        let first_sign = failing_members.iter().filter_map(|member| self.first_sign(now, member)).min();
+        Some(Failure { verdict, problem: outage?, first_sign: first_sign.unwrap_or(now) })
+    }
+
+    /// When `member` began to fail by its own account, or else when it was last heard.
+    fn first_sign(&self, now: Time, member: &Name) -> Option<Time> {
+        let is_recent = |since: &Time| now.since(*since) < FAILURE_AGE_MAX;
+        if *member == self.adapters.config.config.member {
+            return self.failing_since().filter(is_recent);
+        }
+        let last_heard = match self.heard.get(member) {
+            Some((at, report)) => match report.failing_for_ms {
+                Some(ms) => return Some(at.before(Duration::from_millis(ms))).filter(is_recent),
+                None => *at,
+            },
+            None => self.exits.get(member)?.at,
+        };
         // A lost leader's last heartbeat is more exact than its last report.
-        let last = last.max(self.adapters.consensus.heard().unwrap_or(last));
-        (now.since(last) < SILENCE_MAX).then_some(last)
+        let last_heard = last_heard.max(self.adapters.consensus.heard().unwrap_or(last_heard));
+        (now.since(last_heard) < SILENCE_MAX).then_some(last_heard)
     }
 }

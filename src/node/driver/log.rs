@@ -100,10 +100,11 @@ fn wait_ended(member: &Name, why: WaitEnd) {
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Logs each change of the verdict about the clients. Only the owner does, because it knows most about the routes.
     pub(super) fn log_verdict(&mut self, now: vipd_model::Time, verdict: Option<Verdict>) {
-        let (Some(verdict), true) = (verdict, self.engine.is_owner()) else {
+        if !self.engine.is_owner() {
             self.verdict = ChangeLog::default();
             return;
-        };
+        }
+        let Some(verdict) = verdict else { return };
         // A move has its own lines, and counts as done after a few seconds at the latest.
         if self.engine.ledger().claim.as_ref().is_some_and(|claim| !claim.done) {
             return;
@@ -180,6 +181,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     pub(super) fn report(&mut self, notice: Notice) {
         self.choices.on_notice(clock::now(), clock::wall(), &notice);
+        self.watch_notice(clock::now(), &notice);
         match notice {
             Notice::MembersChanged { change, outcome: Ok(()) } => {
                 tracing::info!(change = in_words(&change), "the members have changed")

@@ -10,6 +10,7 @@ use crate::rpc::http::Readiness;
 use vipd_api::proto;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
+use vipd_model::millis;
 use vipd_runtime::clock;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -17,7 +18,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     pub(super) fn publish(&mut self) {
         let choices = self.choices.recent(clock::now());
         let timeline_digest = Some(self.adapters.timeline.digest());
-        let report = proto::Member { choices, timeline_digest, ..self.view().me() };
+        let failing_for_ms = self.failing_since().map(|since| millis(clock::now().since(since)));
+        let report = proto::Member { choices, timeline_digest, failing_for_ms, ..self.view().me() };
         self.adapters.consensus.reports().set(report, is_news);
         let readiness = Readiness {
             ready: self.view().has_quorum(),

@@ -43,7 +43,7 @@ impl Requests {
         let Some(Waiting { at, operator, command, reply }) = self.waiting.remove(&id) else { return };
         let is_without_effect = match &answer {
             Ok(answer) => matches!(answer, Answer::Would { .. }),
-            Err(refusal) => refusal.is_precondition() || *refusal == Refusal::NoQuorum,
+            Err(refusal) => refusal.is_precondition(),
         };
         if !is_without_effect {
             timeline.record_request(at, operator, command);

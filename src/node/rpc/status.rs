@@ -18,10 +18,11 @@ mod set_up;
 mod targets;
 pub mod unmanaged;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
+use self::clients::JudgedRoute;
 pub use self::history::a_move;
 use self::members::Seen;
 use crate::report::Received;
@@ -96,9 +97,12 @@ pub struct View<'a> {
 }
 
 /// What the clients get.
+#[derive(Debug)]
 pub(crate) struct Judgement {
     pub verdict: Verdict,
     pub outage: Option<proto::Problem>,
+    /// The members to which the failing routes lead.
+    pub failing_members: BTreeSet<Name>,
 }
 
 impl View<'_> {
@@ -108,7 +112,7 @@ impl View<'_> {
         let members = self.members();
         let vips = self.vips();
         let of_members = self.member_problems(&members);
-        let Judgement { verdict, outage } = self.judge(&members, &vips, &of_members);
+        let Judgement { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -179,14 +183,19 @@ impl View<'_> {
     ) -> Judgement {
         // A host outside the cluster receives no reports, so it cannot tell whether clients are served.
         if self.is_outside() {
-            return Judgement { verdict: Verdict::Unknown, outage: None };
+            return Judgement { verdict: Verdict::Unknown, outage: None, failing_members: BTreeSet::new() };
         }
         let routes = self.judge_routes(members, vips, problems);
         let worst = routes.iter().map(|route| route.verdict).max().unwrap_or(Verdict::Unknown);
+        let failing_members = routes.iter().filter_map(JudgedRoute::failing_member).collect();
         if worst <= Verdict::Unknown
             && let Some(unmanaged) = self.unmanaged_outage(members)
         {
-            return Judgement { verdict: Verdict::ProbablyNotServed, outage: Some(unmanaged) };
+            return Judgement {
+                verdict: Verdict::ProbablyNotServed,
+                outage: Some(unmanaged),
+                failing_members,
+            };
         }
         let may_be_outdated = self.engine.may_have_missed_a_move(self.has_quorum());
         let verdict = match worst {
@@ -199,7 +208,11 @@ impl View<'_> {
             Verdict::NotServed if routes.iter().any(|route| route.verdict != worst) => Verdict::PartlyServed,
             _ => worst,
         };
-        Judgement { verdict, outage: self.outage(members, &routes, problems, may_be_outdated) }
+        Judgement {
+            verdict,
+            outage: self.outage(members, &routes, problems, may_be_outdated),
+            failing_members,
+        }
     }
 
     fn state(&self, is_degraded: bool) -> ClusterState {

@@ -11,7 +11,7 @@ use vipd_api::proto::{self, timeline_entry};
 use vipd_api::verdict::Verdict;
 use vipd_model::{Name, WallMs, truncate};
 
-/// The size of all entries, which is enough for about 300. The whole timeline has to fit into one request of a member.
+/// The size of all entries, which is enough for 100 of the longest kind. The whole timeline has to fit into one request of a member.
 pub(super) const BYTES_MAX: usize = 48 * 1024;
 
 /// The room for an entry's end, its tag and its length.
@@ -23,11 +23,11 @@ pub(super) struct Entry {
     pub at: WallMs,
     /// The member that has recorded the entry.
     pub member: Name,
-    pub what: What,
+    pub detail: Detail,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum What {
+pub(super) enum Detail {
     /// A part of an outage. A new part begins when the cause or the observer changes.
     Outage {
         verdict: Verdict,
@@ -83,7 +83,8 @@ impl Entries {
 
     pub(super) fn end_outages(&mut self, end_of: impl Fn(&Entry, Option<WallMs>) -> Option<WallMs>) -> bool {
         let mut has_changed = false;
-        for (entry, end) in self.all.iter_mut().filter(|(entry, _)| matches!(entry.what, What::Outage { .. }))
+        for (entry, end) in
+            self.all.iter_mut().filter(|(entry, _)| matches!(entry.detail, Detail::Outage { .. }))
         {
             let earlier = earliest(*end, end_of(entry, *end));
             has_changed |= std::mem::replace(end, earlier) != earlier;
@@ -133,42 +134,42 @@ fn earliest(one: Option<WallMs>, other: Option<WallMs>) -> Option<WallMs> {
 
 impl Entry {
     /// Truncates the texts, because they come from HAProxy, EC2, operators and other members.
-    pub(super) fn new(at: WallMs, member: Name, mut what: What) -> Self {
-        match &mut what {
-            What::Outage { cause: text, .. } | What::Reset { why: text, .. } => *text = truncate(text),
-            What::Request { operator, command } => {
+    pub(super) fn new(at: WallMs, member: Name, mut detail: Detail) -> Self {
+        match &mut detail {
+            Detail::Outage { cause: text, .. } | Detail::Reset { why: text, .. } => *text = truncate(text),
+            Detail::Request { operator, command } => {
                 *operator = truncate(operator);
                 *command = truncate(command);
             }
         }
-        Self { at, member, what }
+        Self { at, member, detail }
     }
 
     fn read(wire: proto::TimelineEntry) -> Option<Self> {
-        let what = match wire.what? {
+        let detail = match wire.what? {
             timeline_entry::What::Outage(timeline_entry::Outage { verdict, cause, has_majority }) => {
-                What::Outage { verdict: verdict.parse().ok()?, cause, has_majority }
+                Detail::Outage { verdict: verdict.parse().ok()?, cause, has_majority }
             }
             timeline_entry::What::Reset(timeline_entry::Reset { connections, why }) => {
-                What::Reset { connections, why }
+                Detail::Reset { connections, why }
             }
             timeline_entry::What::Request(timeline_entry::Request { operator, command }) => {
-                What::Request { operator, command }
+                Detail::Request { operator, command }
             }
         };
-        Some(Self::new(WallMs(wire.at_ms), wire.member.parse().ok()?, what))
+        Some(Self::new(WallMs(wire.at_ms), wire.member.parse().ok()?, detail))
     }
 
     fn write(&self, end: Option<WallMs>) -> proto::TimelineEntry {
-        let what = match self.what.clone() {
-            What::Outage { verdict, cause, has_majority } => {
+        let detail = match self.detail.clone() {
+            Detail::Outage { verdict, cause, has_majority } => {
                 let verdict = verdict.into_str().to_owned();
                 timeline_entry::What::Outage(timeline_entry::Outage { verdict, cause, has_majority })
             }
-            What::Reset { connections, why } => {
+            Detail::Reset { connections, why } => {
                 timeline_entry::What::Reset(timeline_entry::Reset { connections, why })
             }
-            What::Request { operator, command } => {
+            Detail::Request { operator, command } => {
                 timeline_entry::What::Request(timeline_entry::Request { operator, command })
             }
         };
@@ -176,7 +177,7 @@ impl Entry {
             at_ms: self.at.0,
             until_ms: end.map(|end| end.0),
             member: self.member.to_string(),
-            what: Some(what),
+            what: Some(detail),
         }
     }
 }

@@ -19,7 +19,7 @@ pub async fn run(timeline: Timeline, consensus: Consensus) {
     let mut own = timeline.entries.subscribe();
     let mut reports = consensus.reports().heard();
     loop {
-        if once(&timeline, &consensus).await {
+        if exchange_now(&timeline, &consensus).await {
             // The next reports show whether the digests still differ.
             runtime::sleep(REPORT_INTERVAL).await;
             continue;
@@ -33,7 +33,7 @@ pub async fn run(timeline: Timeline, consensus: Consensus) {
 }
 
 /// Exchanges the timeline with each member that reports another one. Returns false if there is no such member.
-pub async fn once(timeline: &Timeline, consensus: &Consensus) -> bool {
+pub async fn exchange_now(timeline: &Timeline, consensus: &Consensus) -> bool {
     let members = differing_members(timeline, consensus);
     join_all(members.iter().map(|member| exchange(timeline, consensus, member))).await;
     !members.is_empty()

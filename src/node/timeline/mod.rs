@@ -18,8 +18,8 @@ mod tests;
 
 use tokio::sync::watch;
 
-use self::entries::{Entries, Entry, What};
-pub(crate) use self::outages::{Failure, OutageWatch, Sight};
+use self::entries::{Detail, Entries, Entry};
+pub(crate) use self::outages::{Failure, OUTAGE_MIN, Observation, OutageWatch};
 use vipd_api::proto;
 use vipd_model::{Name, WallMs};
 use vipd_runtime::clock;
@@ -40,24 +40,26 @@ impl Timeline {
         Self { me, entries: watch::Sender::new(Entries::new(start)) }
     }
 
+    pub(crate) fn record_reset(&self, count: usize, why: String) {
+        if count > 0 {
+            tracing::warn!(count, why, "open connections are reset");
+            self.add(clock::wall(), Detail::Reset { connections: count as u64, why });
+        }
+    }
+
     /// Returns a function that records how many connections this member resets, for the reason `why`.
     pub fn on_reset(&self, why: String) -> impl FnOnce(usize) + Send + use<> {
         let timeline = self.clone();
-        move |count| {
-            if count > 0 {
-                tracing::warn!(count, why, "open connections are reset");
-                timeline.add(clock::wall(), What::Reset { connections: count as u64, why });
-            }
-        }
+        move |count| timeline.record_reset(count, why)
     }
 
     /// Records that `operator` has given `command` at the time `at`.
     pub(crate) fn record_request(&self, at: WallMs, operator: String, command: String) {
-        self.add(at, What::Request { operator, command });
+        self.add(at, Detail::Request { operator, command });
     }
 
-    fn add(&self, at: WallMs, what: What) -> Entry {
-        let entry = Entry::new(at, self.me.clone(), what);
+    fn add(&self, at: WallMs, detail: Detail) -> Entry {
+        let entry = Entry::new(at, self.me.clone(), detail);
         self.entries.send_if_modified(|entries| entries.add(entry.clone()));
         entry
     }
@@ -82,7 +84,7 @@ impl Timeline {
     }
 
     /// Adds to `history` what has happened after the time `after`, up to `limit` entries of each kind.
-    pub(crate) fn tell(&self, after: WallMs, limit: usize, history: &mut proto::History) {
-        story::tell(&self.entries.borrow(), after, limit, history);
+    pub(crate) fn add_to_history(&self, after: WallMs, limit: usize, history: &mut proto::History) {
+        story::add_to_history(&self.entries.borrow(), after, limit, history);
     }
 }

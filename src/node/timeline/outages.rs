@@ -3,17 +3,18 @@
 //! The leader records the outages, because it knows most about the routes. If no member leads, each records what it sees. A
 //! member cannot tell that from being cut off, so a member that has kept the majority later strikes such a record out.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Timeline;
-use super::entries::{Entry, What};
+use super::entries::{Detail, Entry};
 use vipd_api::proto::Problem;
 use vipd_api::verdict::Verdict;
 use vipd_engine::decide::Now;
-use vipd_model::{Time, WallMs, millis};
+use vipd_model::{Name, Time, WallMs, millis};
 
 /// A shorter failure is left out. If a move has ended it, the history has that move.
-const OUTAGE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const OUTAGE_MIN: Duration = Duration::from_secs(1);
 
 /// A shorter time without a majority is an election.
 const MAJORITY_LOSS_MIN: Duration = Duration::from_secs(3);
@@ -21,11 +22,14 @@ const MAJORITY_LOSS_MIN: Duration = Duration::from_secs(3);
 /// How many changing causes one outage gets, so that it cannot push all others out of the timeline.
 const CAUSES_MAX: u32 = 4;
 
+/// How many losses of the majority a member remembers. They matter only while another member stays cut off.
+const SPANS_KEPT: usize = 16;
+
 /// What a member sees at one moment.
 #[derive(Debug)]
-pub(crate) struct Sight {
+pub(crate) struct Observation {
     pub has_majority: bool,
-    pub is_leader: bool,
+    pub leader: Option<Name>,
     /// `None` if the clients are served, if that is unknown, or if the leader judges for this member.
     pub failure: Option<Failure>,
 }
@@ -48,26 +52,34 @@ struct OpenPart {
     number: u32,
 }
 
+/// A time in which this member has had a majority, apart from elections.
+#[derive(Debug)]
+struct MajoritySpan {
+    from: WallMs,
+    last: Now,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct OutageWatch {
     open: Option<OpenPart>,
     /// The beginning of a failure that is too young for an entry.
     candidate: Option<Time>,
-    /// Since when this member has had a majority, and when it last had one.
-    majority: Option<(WallMs, Time)>,
-    leader_since: Option<WallMs>,
+    /// The newest span comes first.
+    majorities: VecDeque<MajoritySpan>,
+    /// The leader that this member follows or is, and since when.
+    leader: Option<(Name, WallMs)>,
 }
 
 impl OutageWatch {
-    pub(crate) fn observe(&mut self, now: Now, sight: Sight, timeline: &Timeline) {
-        match sight.failure {
-            Some(failure) => self.on_failure(now, failure, sight.has_majority, timeline),
+    pub(crate) fn observe(&mut self, now: Now, observation: Observation, timeline: &Timeline) {
+        let Observation { has_majority, leader, failure } = observation;
+        match failure {
+            Some(failure) => self.on_failure(now, failure, has_majority, timeline),
             None => self.end_part(now.wall, timeline),
         }
-        let leads = sight.has_majority && sight.is_leader;
-        self.leader_since = leads.then(|| self.leader_since.unwrap_or(now.wall));
-        if sight.has_majority {
-            self.correct_others(now, timeline);
+        if has_majority {
+            self.on_majority(now, leader);
+            timeline.end_outages(|entry, end| self.end_of(entry, end, &timeline.me));
         }
     }
 
@@ -76,21 +88,28 @@ impl OutageWatch {
             self.candidate = None;
             return;
         }
-        // One sight is never enough, because the reports may contradict each other for a moment during a move.
-        let Some(began) = self.candidate else {
-            self.candidate = Some(if self.open.is_some() { now.time } else { failure.first_sign });
-            return;
-        };
+        let began = self.candidate.unwrap_or_else(|| self.beginning(now.time, &failure, has_majority));
+        self.candidate = Some(began);
         let age = now.time.since(began);
-        if age < if has_majority { OUTAGE_MIN } else { MAJORITY_LOSS_MIN } {
+        let age_min = if has_majority { OUTAGE_MIN } else { MAJORITY_LOSS_MIN };
+        if age < age_min {
             return;
         }
         let at = WallMs(now.wall.0.saturating_sub(millis(age)));
         let number = self.open.as_ref().map_or(1, |open| open.number + 1);
         self.end_part(at, timeline);
-        let what =
-            What::Outage { verdict: failure.verdict, cause: failure.problem.statement(), has_majority };
-        self.open = Some(OpenPart { entry: timeline.add(at, what), failure, has_majority, number });
+        let detail =
+            Detail::Outage { verdict: failure.verdict, cause: failure.problem.statement(), has_majority };
+        self.open = Some(OpenPart { entry: timeline.add(at, detail), failure, has_majority, number });
+    }
+
+    fn beginning(&self, now: Time, failure: &Failure, has_majority: bool) -> Time {
+        match self.majorities.front() {
+            _ if self.open.is_some() => now,
+            // The time with a majority is the leader's to record. A member notices the loss of the majority a little late.
+            Some(span) if !has_majority => failure.first_sign.max(span.last.time.before(OUTAGE_MIN)),
+            _ => failure.first_sign,
+        }
     }
 
     fn end_part(&mut self, at: WallMs, timeline: &Timeline) {
@@ -100,22 +119,34 @@ impl OutageWatch {
         }
     }
 
-    /// Ends the outages whose observers were cut off, or have been lost.
-    fn correct_others(&mut self, now: Now, timeline: &Timeline) {
-        let majority_since = match self.majority {
-            Some((since, last)) if now.time.since(last) < MAJORITY_LOSS_MIN => since,
-            Some(_) | None => now.wall,
-        };
-        self.majority = Some((majority_since, now.time));
-        timeline.end_outages(|entry, end| {
-            let is_own = self.open.as_ref().is_some_and(|open| open.entry == *entry);
-            match entry.what {
-                _ if is_own => None,
-                What::Outage { has_majority: false, .. } => Some(majority_since),
-                _ if end.is_none() => self.leader_since,
-                _ => None,
+    fn on_majority(&mut self, now: Now, leader: Option<Name>) {
+        match self.majorities.front_mut() {
+            Some(span) if now.time.since(span.last.time) < MAJORITY_LOSS_MIN => span.last = now,
+            Some(_) | None => {
+                self.majorities.push_front(MajoritySpan { from: now.wall, last: now });
+                self.majorities.truncate(SPANS_KEPT);
             }
-        });
+        }
+        if self.leader.as_ref().map(|(name, _)| name) != leader.as_ref() {
+            self.leader = leader.map(|name| (name, now.wall));
+        }
+    }
+
+    /// Returns the latest possible end of a part whose observer was cut off, or has been lost.
+    fn end_of(&self, entry: &Entry, end: Option<WallMs>, me: &Name) -> Option<WallMs> {
+        if self.open.as_ref().is_some_and(|open| open.entry == *entry) {
+            return None;
+        }
+        if matches!(entry.detail, Detail::Outage { has_majority: false, .. }) {
+            // The members lose the majority at slightly different times.
+            let is_later = |span: &&MajoritySpan| {
+                span.last.wall.0 > entry.at.0.saturating_add(millis(MAJORITY_LOSS_MIN))
+            };
+            return self.majorities.iter().take_while(is_later).last().map(|span| span.from);
+        }
+        let (leader, since) = self.leader.as_ref()?;
+        let is_leaders_own = entry.member == *leader && leader != me;
+        (end.is_none() && entry.at < *since && !is_leaders_own).then_some(*since)
     }
 }
 
@@ -125,6 +156,7 @@ impl OpenPart {
         let (old, new) = (&self.failure.problem, &failure.problem);
         let has_same_cause =
             self.failure.verdict == failure.verdict && old.members == new.members && old.reason == new.reason;
-        self.has_majority == has_majority && (has_same_cause || self.number >= CAUSES_MAX)
+        let is_one_too_many = self.number >= CAUSES_MAX && failure.verdict <= self.failure.verdict;
+        self.has_majority == has_majority && (has_same_cause || is_one_too_many)
     }
 }

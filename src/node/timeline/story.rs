@@ -1,6 +1,6 @@
 //! Tells the timeline as `vipctl history` shows it: the parts that several members have recorded become one outage.
 
-use super::entries::{Entries, Entry, What};
+use super::entries::{Detail, Entries, Entry};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
 use vipd_model::WallMs;
@@ -16,14 +16,14 @@ struct Outage {
     causes: Vec<proto::OutageCause>,
 }
 
-pub(super) fn tell(entries: &Entries, after: WallMs, limit: usize, history: &mut proto::History) {
+pub(super) fn add_to_history(entries: &Entries, after: WallMs, limit: usize, history: &mut proto::History) {
     history.known_since = Some(entries.known_since().rfc3339_ms());
     let recent = outages(entries).into_iter().filter(|outage| outage.end.is_none_or(|end| end > after));
     history.outages = recent.map(Outage::into_message).collect();
-    for (Entry { at, member, what }, _) in entries.iter().filter(|(entry, _)| entry.at > after) {
+    for (Entry { at, member, detail }, _) in entries.iter().filter(|(entry, _)| entry.at > after) {
         let at = at.rfc3339_ms();
-        match what.clone() {
-            What::Reset { connections, why } => {
+        match detail.clone() {
+            Detail::Reset { connections, why } => {
                 history.resets.push(proto::Reset {
                     at,
                     member: member.to_string(),
@@ -31,10 +31,10 @@ pub(super) fn tell(entries: &Entries, after: WallMs, limit: usize, history: &mut
                     reason: why,
                 });
             }
-            What::Request { operator, command } => {
+            Detail::Request { operator, command } => {
                 history.requests.push(proto::OperatorRequest { at, operator, command });
             }
-            What::Outage { .. } => {}
+            Detail::Outage { .. } => {}
         }
     }
     let left_out = keep_newest(&mut history.outages, limit)
@@ -54,8 +54,8 @@ fn keep_newest<T>(list: &mut Vec<T>, limit: usize) -> usize {
 /// The oldest outage comes first.
 fn outages(entries: &Entries) -> Vec<Outage> {
     let mut outages: Vec<Outage> = Vec::new();
-    for (Entry { at, member, what }, end) in entries.iter() {
-        let What::Outage { verdict, cause, has_majority } = what else { continue };
+    for (Entry { at, member, detail }, end) in entries.iter() {
+        let Detail::Outage { verdict, cause, has_majority } = detail else { continue };
         let is_struck_out = end.is_some_and(|end| end <= *at);
         if is_struck_out {
             continue;

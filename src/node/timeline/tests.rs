@@ -14,7 +14,7 @@ const START_MS: u64 = 1_800_000_000_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Leader,
-    Follower,
+    FollowerOf(&'static str),
     Alone,
 }
 
@@ -46,9 +46,14 @@ impl Member {
             problem: proto::Problem::new(Kind::NotServed, "down").because(cause),
             first_sign,
         });
-        let sight = Sight { has_majority: role != Role::Alone, is_leader: role == Role::Leader, failure };
+        let leader = match role {
+            Role::Leader => Some(self.timeline.me.clone()),
+            Role::FollowerOf(leader) => leader.parse().ok(),
+            Role::Alone => None,
+        };
+        let observation = Observation { has_majority: role != Role::Alone, leader, failure };
         let now = Now { time: Time::from_millis(ms), wall: WallMs(START_MS + ms) };
-        self.watch.observe(now, sight, &self.timeline);
+        self.watch.observe(now, observation, &self.timeline);
     }
 
     fn meets(&self, other: &Self) {
@@ -58,7 +63,7 @@ impl Member {
 
     fn history(&self) -> proto::History {
         let mut history = proto::History::default();
-        self.timeline.tell(WallMs(0), usize::MAX, &mut history);
+        self.timeline.add_to_history(WallMs(0), usize::MAX, &mut history);
         history
     }
 
@@ -90,18 +95,15 @@ fn an_outage_has_its_beginning_end_and_causes() {
 #[test]
 fn an_outage_begins_with_its_first_sign() {
     let mut a = member("a", 0);
-    for ms in [16_000, 16_250] {
-        a.looks(ms, Role::Leader, Some("backend"), Time::from_millis(10_000));
-    }
+    a.looks(16_000, Role::Leader, Some("backend"), Time::from_millis(10_000));
     assert_eq!(a.outages(), ["10.. backend"]);
 }
 
 #[test]
-fn an_election_and_a_single_sight_are_no_outage() {
+fn an_election_and_a_quick_move_are_no_outage() {
     let mut a = member("a", 0);
     a.sees(10..12, Role::Alone, Some("silent"));
-    a.sees(12..20, Role::Follower, None);
-    a.looks(20_000, Role::Leader, Some("outdated report"), Time::from_millis(18_000));
+    a.sees(12..20, Role::FollowerOf("b"), None);
     a.sees(21..30, Role::Leader, None);
     a.sees(30..31, Role::Leader, Some("silent"));
     a.sees(31..40, Role::Leader, None);
@@ -113,7 +115,7 @@ fn the_next_leader_continues_and_ends_a_lost_leaders_outage() {
     let (mut a, mut b) = (member("a", 0), member("b", 0));
     a.sees(10..20, Role::Leader, Some("backend"));
     a.meets(&b);
-    b.sees(0..20, Role::Follower, None);
+    b.sees(0..20, Role::FollowerOf("a"), None);
     assert_eq!(b.outages(), ["10.. backend"]);
     b.sees(20..22, Role::Leader, None);
     b.sees(22..40, Role::Leader, Some("backend"));
@@ -123,14 +125,26 @@ fn the_next_leader_continues_and_ends_a_lost_leaders_outage() {
 }
 
 #[test]
+fn a_follower_ends_a_lost_leaders_outage_too() {
+    let (mut a, mut c) = (member("a", 0), member("c", 0));
+    a.sees(10..20, Role::Leader, Some("backend"));
+    a.meets(&c);
+    c.sees(15..20, Role::FollowerOf("a"), None);
+    c.sees(20..30, Role::FollowerOf("b"), None);
+    assert_eq!(c.outages(), ["10..20 backend"]);
+}
+
+#[test]
 fn the_suspicion_of_a_member_that_was_cut_off_is_struck_out() {
     let (mut a, mut b) = (member("a", 0), member("b", 0));
     a.sees(0..10, Role::Leader, None);
     a.sees(10..60, Role::Alone, Some("silent"));
-    a.sees(60..61, Role::Follower, None);
-    b.sees(0..10, Role::Follower, None);
+    a.sees(60..61, Role::FollowerOf("b"), None);
+    b.sees(0..10, Role::FollowerOf("a"), None);
     b.sees(10..11, Role::Alone, None);
-    b.sees(11..61, Role::Leader, None);
+    b.sees(11..40, Role::Leader, None);
+    b.sees(40..50, Role::Alone, None);
+    b.sees(50..61, Role::Leader, None);
     a.meets(&b);
     b.sees(61..62, Role::Leader, None);
     a.meets(&b);
@@ -141,10 +155,10 @@ fn the_suspicion_of_a_member_that_was_cut_off_is_struck_out() {
 fn an_outage_without_a_majority_stays() {
     let (mut frozen, mut survivor, mut rebooted) = (member("a", 0), member("b", 0), member("c", 60));
     frozen.sees(0..10, Role::Leader, None);
-    survivor.sees(0..10, Role::Follower, None);
+    survivor.sees(0..10, Role::FollowerOf("a"), None);
     survivor.sees(10..60, Role::Alone, Some("silent"));
-    survivor.sees(60..61, Role::Follower, None);
-    for (other, role) in [(&mut frozen, Role::Follower), (&mut rebooted, Role::Leader)] {
+    survivor.sees(60..61, Role::FollowerOf("c"), None);
+    for (other, role) in [(&mut frozen, Role::FollowerOf("c")), (&mut rebooted, Role::Leader)] {
         other.meets(&survivor);
         other.sees(60..70, role, None);
         assert_eq!(other.outages(), ["10..60 silent"]);
@@ -168,7 +182,7 @@ fn the_limit_leaves_out_the_oldest_of_each_kind() {
         a.timeline.record_request(wall(second), "alice".to_owned(), second.to_string());
     }
     let mut history = proto::History::default();
-    a.timeline.tell(wall(2), 2, &mut history);
+    a.timeline.add_to_history(wall(2), 2, &mut history);
     let commands: Vec<&str> = history.requests.iter().map(|request| request.command.as_str()).collect();
     assert_eq!((commands, history.entries_left_out), (vec!["5", "4"], 1));
 }

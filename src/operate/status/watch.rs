@@ -317,6 +317,7 @@ mod tests {
             haproxy_cfg: None,
             timeline_digest: None,
             connections: Some(tick),
+            failing_for_ms: None,
             certificate_serial: String::new(),
             gets_elastic_ip_clients: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),

@@ -14,6 +14,12 @@ use vipd_model::{Checkup, Time, Traffic};
 /// A frontend's failures end as soon as it has answered most of its clients in a window of this length.
 const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
 
+/// Failed requests with a longer gap may be a scanner's, and do not date an outage.
+const FAILURE_GAP_MAX: Duration = Duration::from_secs(4);
+
+/// HAProxy's counters are read once a second, so they show a failure this late on average.
+const READING_LAG: Duration = Duration::from_millis(500);
+
 /// Fewer failed requests than this raise no suspicion.
 const SUSPICIOUS_FAILURES: u64 = 10;
 
@@ -131,6 +137,18 @@ impl Series {
         self.failures.filter(|(streak, _)| streak.goes_on(now))
     }
 
+    /// The beginning of the readings in which most clients have failed, if those go on without a gap.
+    fn failing_since(&self, now: Time) -> Option<Time> {
+        let mut first_reading = None;
+        for (at, tally) in self.recent.newest_first() {
+            if !tally.mostly_fails() || first_reading.unwrap_or(now).since(at) > FAILURE_GAP_MAX {
+                break;
+            }
+            first_reading = Some(at);
+        }
+        first_reading.map(|at| at.before(READING_LAG))
+    }
+
     /// Returns the clients so far, if most of them have been failing for `span`.
     fn has_failed_for(&self, span: Duration, now: Time) -> Option<Tally> {
         let (streak, tally) = self.failures(now)?;
@@ -203,13 +221,11 @@ impl Engine {
         frontends.any(|(_, frontend)| frontend.clients.has_failed_for(REJECTION_SPAN, self.now).is_some())
     }
 
-    /// Since when most requests to a service frontend have failed in every reading. HAProxy calls a backend down only after
-    /// several checks, so this dates an outage better than its verdict does.
-    pub fn requests_fail_since(&self) -> Option<Time> {
-        let frontends = self.service_frontends();
-        frontends
-            .filter_map(|(_, frontend)| frontend.requests.recent.failing_since(Tally::mostly_fails))
-            .min()
+    /// Since when most requests to a service frontend have kept failing, or the other members have missed a port. Both show
+    /// seconds before a verdict does, so this dates an outage.
+    pub fn failing_since(&self) -> Option<Time> {
+        let requests = self.service_frontends().filter_map(|(_, of)| of.requests.failing_since(self.now));
+        requests.chain(self.reachability.closed_since()).min()
     }
 
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
@@ -337,6 +353,20 @@ mod tests {
         let long_polls =
             |second| Traffic { requests: 4, answered: if second < 30 { 4 } else { 0 }, ..Traffic::default() };
         assert!(!is_broken_with(60, long_polls), "the old process has the answers that are due");
+    }
+
+    #[test]
+    fn only_unbroken_failures_date_an_outage() {
+        let failing_since = |readings: &[(u64, u64)]| {
+            let mut series = Series::default();
+            for &(second, answered) in readings {
+                series.add(Time::from_millis(second * 1000), Tally { asked: 4, answered });
+            }
+            series.failing_since(Time::from_millis(14_000))
+        };
+        assert_eq!(failing_since(&[(9, 0), (10, 4), (11, 1), (13, 0)]), Some(Time::from_millis(10_500)));
+        assert_eq!(failing_since(&[(2, 0), (13, 0)]), Some(Time::from_millis(12_500)), "a scanner before");
+        assert_eq!(failing_since(&[(2, 0)]), None);
     }
 
     #[test]

@@ -71,10 +71,11 @@ impl Engine {
             return format!("{me} has no majority, and policy.on_quorum_loss is release");
         };
         let limit_s = self.settings.relay_limit.as_secs();
-        if limit_s > 0 && self.relay.serves_until(self.now, me).is_none() {
+        if limit_s > 0 && self.relay.has_outstayed_limit(self.now, me) {
             return format!("relay.limit_s ({limit_s} s) has passed since {me} lost the VIP");
         }
-        self.resets_connections(owner).unwrap_or_else(|| format!("their packets no longer reach {me}"))
+        self.resets_connections(owner)
+            .unwrap_or_else(|| format!("{owner} has the VIP, and passes no packets on to {me}"))
     }
 
     /// Returns the relay state to report to the other members, or `None` if the relay is disabled on this member.

@@ -77,9 +77,8 @@ impl<T: Copy> Recent<T> {
         self.0.iter().map(|(_, growth)| *growth)
     }
 
-    /// The time of the oldest reading from which on every reading `fails`.
-    pub(crate) fn failing_since(&self, fails: impl Fn(T) -> bool) -> Option<Time> {
-        self.0.iter().rev().take_while(|(_, growth)| fails(*growth)).last().map(|(at, _)| *at)
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = (Time, T)> {
+        self.0.iter().rev().copied()
     }
 
     pub(crate) fn within(&self, window: Duration, now: Time) -> impl Iterator<Item = T> {

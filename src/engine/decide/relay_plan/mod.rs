@@ -396,6 +396,10 @@ impl Relay {
         self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
     }
 
+    pub(super) fn has_outstayed_limit(&self, now: Time, member: &Name) -> bool {
+        self.former_owners.get(member).is_some_and(|former| now >= former.until)
+    }
+
     /// Returns true if this host's kernel may forward a packet to `member` when the packet matches no local socket.
     pub(super) fn asks(&self, member: &Name) -> bool {
         self.plan.directions.holders.contains(member)

@@ -31,7 +31,7 @@ pub fn verb(verb: &raft::Verb) {
         raft::Verb::Timeline(theirs) => {
             let Ok(timeline) = member("az-a").map(Timeline::new) else { return };
             timeline.merge(theirs.clone());
-            timeline.tell(vipd_model::WallMs(0), usize::MAX, &mut proto::History::default());
+            timeline.add_to_history(vipd_model::WallMs(0), usize::MAX, &mut proto::History::default());
         }
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());

@@ -7,6 +7,7 @@ use super::members::Seen;
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
 use vipd_engine::decide::Reception;
+use vipd_model::Name;
 
 /// Where a route leads.
 #[derive(Debug)]
@@ -32,4 +33,18 @@ pub(super) struct JudgedRoute<'a> {
     pub route: &'a proto::Route,
     pub target: Target<'a>,
     pub verdict: Verdict,
+}
+
+impl JudgedRoute<'_> {
+    /// The member to which the route leads, if its clients fail there.
+    pub(super) fn failing_member(&self) -> Option<Name> {
+        match &self.target {
+            Target::Member(member, _) | Target::Presumed(member, _) | Target::Harmed(member, _)
+                if self.verdict > Verdict::Unknown =>
+            {
+                Some(member.agreed.name.clone())
+            }
+            _ => None,
+        }
+    }
 }

@@ -25,7 +25,7 @@ impl View<'_> {
         let left_out = moves.split_off(limit.min(moves.len()));
         let after = left_out.first().and_then(|moved| WallMs::of_rfc3339(&moved.at)).unwrap_or_default();
         let mut history = proto::History { moves, ..proto::History::default() };
-        timeline.tell(after, limit, &mut history);
+        timeline.add_to_history(after, limit, &mut history);
         history
     }
 

@@ -144,6 +144,7 @@ impl<'a> View<'a> {
             name: m.name.clone(),
             choices: Vec::new(),
             timeline_digest: None,
+            failing_for_ms: None,
             peer: peer.clone(),
             admin: admin.clone().unwrap_or_default(),
             witness: *witness,

@@ -87,6 +87,13 @@ impl Reachability {
         findings.min_by_key(|(_, finding)| *finding)
     }
 
+    /// Since when the others have missed a port that clients may be unable to reach.
+    pub(crate) fn closed_since(&self) -> Option<Time> {
+        let closed =
+            self.suspected.values().filter(|suspicion| suspicion.finding.is_some_and(PortFinding::is_risk));
+        closed.map(|suspicion| suspicion.since).min()
+    }
+
     /// Returns true if `port` is known to be closed. A port that `was_closed` stays so when an observer is lost.
     pub(crate) fn is_closed(&self, port: u16, was_closed: bool) -> bool {
         let finding = self.suspected.get(&port).and_then(|suspicion| suspicion.finding);

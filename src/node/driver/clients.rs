@@ -31,14 +31,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         let has_majority = self.view().has_quorum();
-        let judges = self.engine.raft().role == Role::Leader || !has_majority;
+        let is_leader = self.engine.raft().role == Role::Leader;
+        let judges = is_leader || !has_majority;
         let judgement = judges.then(|| self.view().judgement());
         self.log_verdict(now, judgement.as_ref().map(|judgement| judgement.verdict));
         let failure = judgement.and_then(|judgement| self.failure(now, judgement));
         let is_calm = judges && failure.is_none() && self.engine.ledger().is_in_sync();
         self.clients_due = now + if is_calm { CALM_INTERVAL } else { QUICK_INTERVAL };
         let leader = self.engine.raft().leader_name().cloned();
-        let observation = Observation { has_majority, leader, failure };
+        let leader_heard = if is_leader { None } else { self.adapters.consensus.heard() };
+        let leader_silence = leader_heard.map_or_default(|heard| now.since(heard));
+        let observation = Observation { has_majority, leader, leader_silence, failure };
         self.outages.observe(Now { time: now, wall: clock::wall() }, observation, &self.adapters.timeline);
     }
 

@@ -30,6 +30,8 @@ const SPANS_KEPT: usize = 16;
 pub(crate) struct Observation {
     pub has_majority: bool,
     pub leader: Option<Name>,
+    /// How long a follower has not heard its leader. It gives the majority up only after some time.
+    pub leader_silence: Duration,
     /// `None` if the clients are served, if that is unknown, or if the leader judges for this member.
     pub failure: Option<Failure>,
 }
@@ -56,7 +58,9 @@ struct OpenPart {
 #[derive(Debug)]
 struct MajoritySpan {
     from: WallMs,
-    last: Now,
+    /// The last contact with the majority.
+    until: WallMs,
+    last_observed: Time,
 }
 
 #[derive(Debug, Default)]
@@ -72,13 +76,13 @@ pub(crate) struct OutageWatch {
 
 impl OutageWatch {
     pub(crate) fn observe(&mut self, now: Now, observation: Observation, timeline: &Timeline) {
-        let Observation { has_majority, leader, failure } = observation;
+        let Observation { has_majority, leader, leader_silence, failure } = observation;
         match failure {
             Some(failure) => self.on_failure(now, failure, has_majority, timeline),
             None => self.end_part(now.wall, timeline),
         }
         if has_majority {
-            self.on_majority(now, leader);
+            self.on_majority(now, leader, leader_silence);
             timeline.end_outages(|entry, end| self.end_of(entry, end, &timeline.me));
         }
     }
@@ -88,14 +92,14 @@ impl OutageWatch {
             self.candidate = None;
             return;
         }
-        let began = self.candidate.unwrap_or_else(|| self.beginning(now.time, &failure, has_majority));
+        let began = self.candidate.unwrap_or_else(|| self.beginning(now, &failure, has_majority));
         self.candidate = Some(began);
         let age = now.time.since(began);
         let age_min = if has_majority { OUTAGE_MIN } else { MAJORITY_LOSS_MIN };
         if age < age_min {
             return;
         }
-        let at = WallMs(now.wall.0.saturating_sub(millis(age)));
+        let at = before(now.wall, age);
         let number = self.open.as_ref().map_or(1, |open| open.number + 1);
         self.end_part(at, timeline);
         let detail =
@@ -103,11 +107,14 @@ impl OutageWatch {
         self.open = Some(OpenPart { entry: timeline.add(at, detail), failure, has_majority, number });
     }
 
-    fn beginning(&self, now: Time, failure: &Failure, has_majority: bool) -> Time {
+    fn beginning(&self, now: Now, failure: &Failure, has_majority: bool) -> Time {
         match self.majorities.front() {
-            _ if self.open.is_some() => now,
-            // The time with a majority is the leader's to record. A member notices the loss of the majority a little late.
-            Some(span) if !has_majority => failure.first_sign.max(span.last.time.before(OUTAGE_MIN)),
+            _ if self.open.is_some() => now.time,
+            // The time with a majority is the leader's to record.
+            Some(span) if !has_majority => {
+                let alone_for = Duration::from_millis(now.wall.0.saturating_sub(span.until.0));
+                failure.first_sign.max(now.time.before(alone_for))
+            }
             _ => failure.first_sign,
         }
     }
@@ -119,11 +126,15 @@ impl OutageWatch {
         }
     }
 
-    fn on_majority(&mut self, now: Now, leader: Option<Name>) {
+    fn on_majority(&mut self, now: Now, leader: Option<Name>, leader_silence: Duration) {
+        let until = before(now.wall, leader_silence);
         match self.majorities.front_mut() {
-            Some(span) if now.time.since(span.last.time) < MAJORITY_LOSS_MIN => span.last = now,
+            Some(span) if now.time.since(span.last_observed) < MAJORITY_LOSS_MIN => {
+                span.until = span.until.max(until);
+                span.last_observed = now.time;
+            }
             Some(_) | None => {
-                self.majorities.push_front(MajoritySpan { from: now.wall, last: now });
+                self.majorities.push_front(MajoritySpan { from: now.wall, until, last_observed: now.time });
                 self.majorities.truncate(SPANS_KEPT);
             }
         }
@@ -139,15 +150,17 @@ impl OutageWatch {
         }
         if matches!(entry.detail, Detail::Outage { has_majority: false, .. }) {
             // The members lose the majority at slightly different times.
-            let is_later = |span: &&MajoritySpan| {
-                span.last.wall.0 > entry.at.0.saturating_add(millis(MAJORITY_LOSS_MIN))
-            };
+            let is_later = |span: &&MajoritySpan| before(span.until, MAJORITY_LOSS_MIN) > entry.at;
             return self.majorities.iter().take_while(is_later).last().map(|span| span.from);
         }
         let (leader, since) = self.leader.as_ref()?;
         let is_leaders_own = entry.member == *leader && leader != me;
         (end.is_none() && entry.at < *since && !is_leaders_own).then_some(*since)
     }
+}
+
+fn before(time: WallMs, span: Duration) -> WallMs {
+    WallMs(time.0.saturating_sub(millis(span)))
 }
 
 impl OpenPart {

@@ -51,7 +51,12 @@ impl Member {
             Role::FollowerOf(leader) => leader.parse().ok(),
             Role::Alone => None,
         };
-        let observation = Observation { has_majority: role != Role::Alone, leader, failure };
+        let observation = Observation {
+            has_majority: role != Role::Alone,
+            leader,
+            leader_silence: std::time::Duration::ZERO,
+            failure,
+        };
         let now = Now { time: Time::from_millis(ms), wall: WallMs(START_MS + ms) };
         self.watch.observe(now, observation, &self.timeline);
     }

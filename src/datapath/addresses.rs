@@ -239,7 +239,10 @@ impl Interface for Addresses {
 /// Resets every connection of `vip`, whichever program has it. Without the address the kernel could send no reset, and a
 /// client that waits in silence would wait for hours. A failure does not stop the removal.
 async fn close_connections(vip: Vip, on_reset: impl FnOnce(usize) + Send + 'static) {
-    let close = tokio::task::spawn_blocking(move || sockets::close(&[vip], |listed| on_reset(listed.len())));
+    let close = tokio::task::spawn_blocking(move || {
+        let _shared = sockets::CLOSING.read();
+        sockets::close(&[vip], |listed| on_reset(listed.len()))
+    });
     let why = match tokio::time::timeout(CLOSE_WAIT, close).await {
         Ok(Ok(Ok(_))) => return,
         Ok(Ok(Err(error))) => error.to_string(),

@@ -71,9 +71,6 @@ pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto:
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
     let files = files::read(root);
-    if files.config.has_unknown_binds {
-        return None;
-    }
     let ports = files.config.binds().filter(|bind| bind.is_public()).map(|bind| bind.ports.clone());
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }

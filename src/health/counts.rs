@@ -7,7 +7,7 @@ mod old_workers;
 mod totals;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -18,6 +18,9 @@ use super::stat::{Info, Proxy, Server};
 use vipd_config::InForce;
 use vipd_model::{ServerCount, ServiceCounts};
 use vipd_runtime::background;
+
+/// Reads the ports on which HAProxy accepts clients; `None` if they are not known. It may block.
+pub type ReadPorts = fn() -> Option<Vec<RangeInclusive<u16>>>;
 
 /// The figures in one reading of HAProxy's newest process.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -74,6 +77,7 @@ pub(super) async fn publish(
     mut samples: watch::Receiver<Option<Sample>>,
     in_force: watch::Receiver<InForce>,
     counts: watch::Sender<Option<ServiceCounts>>,
+    haproxy_ports: ReadPorts,
 ) {
     let mut process = Process::default();
     while samples.changed().await.is_ok() {
@@ -88,9 +92,9 @@ pub(super) async fn publish(
         }
         let began = Instant::now();
         if process.old_workers.is_count_due(began) {
-            let vips: Vec<IpAddr> = config.vip.addresses.iter().map(|vip| vip.ip()).collect();
-            let on_host = background::spawn(move || vipd_net::ports::count_connections(&vips)).await;
-            process.old_workers.note(began..Instant::now(), on_host.flatten().ok(), sample.connections);
+            let count = move || vipd_net::ports::count_connections(&haproxy_ports()?).ok();
+            let on_host = background::spawn(count).await.unwrap_or_default();
+            process.old_workers.note(began..Instant::now(), on_host, sample.connections);
         }
         process.totals.update(socket, &sample).await;
         counts.send_replace(Some(ServiceCounts {

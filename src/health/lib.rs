@@ -50,6 +50,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::board::{Board, Entry};
+pub use self::counts::ReadPorts;
 use self::counts::Sample;
 use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
@@ -126,9 +127,10 @@ fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> 
 pub fn follow(
     mut config: watch::Receiver<InForce>,
     counts: watch::Sender<Option<ServiceCounts>>,
+    haproxy_ports: ReadPorts,
 ) -> watch::Receiver<Checkup> {
     let samples = watch::Sender::default();
-    tokio::spawn(counts::publish(samples.subscribe(), config.clone(), counts));
+    tokio::spawn(counts::publish(samples.subscribe(), config.clone(), counts, haproxy_ports));
     let mut wanted = config.borrow_and_update().config.health.clone();
     let mut assessments = spawn_with(&wanted, samples.clone());
     let (tx, rx) = watch::channel(assessments.borrow_and_update().clone());

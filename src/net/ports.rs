@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use netlink_packet_sock_diag::inet::StateFlags;
@@ -128,12 +129,13 @@ pub async fn is_connected(client: SocketAddr, service: SocketAddr) -> io::Result
     Ok(all.get(&service.port()).is_some_and(|clients| clients.contains(&client)))
 }
 
-/// Counts the established connections from other hosts to `addresses`. This call blocks.
-pub fn count_connections(addresses: &[IpAddr]) -> io::Result<u64> {
+/// Counts the established connections from other hosts to `ports`, at any address. This call blocks.
+pub fn count_connections(ports: &[RangeInclusive<u16>]) -> io::Result<u64> {
     let mut count = 0;
-    sock_diag::list_at(addresses, StateFlags::ESTABLISHED, |socket| {
+    sock_diag::list(StateFlags::ESTABLISHED, |socket| {
         let id = &socket.header.socket_id;
-        count += u64::from(id.source_address != id.destination_address);
+        let is_remote = id.source_address != id.destination_address;
+        count += u64::from(is_remote && ports.iter().any(|ports| ports.contains(&id.source_port)));
     })?;
     Ok(count)
 }

@@ -19,7 +19,7 @@ const OUTAGES: [(&str, Change); 7] = [
     ("VipdClientsNotServed", |status| Verdict::NotServed.write_to(status)),
     ("VipdClientsNotServed", |status| Verdict::PartlyServed.write_to(status)),
     ("VipdClientsProbablyNotServed", |status| Verdict::ProbablyNotServed.write_to(status)),
-    ("VipdRouteOutOfSync", |status| wrong_route(status).error = "UnauthorizedOperation".into()),
+    ("VipdRouteOutOfSync", |status| wrong_route(status).is_overdue = true),
     ("VipdElasticIpOutOfSync", |status| {
         status.vips[0].allocation = Some("eipalloc-01".into());
         wrong_route(status).is_overdue = true;
@@ -87,7 +87,7 @@ async fn status_exits_with_6_for_each_critical_alert_about_clients() {
 async fn status_exits_with_0_where_no_critical_alert_fires() {
     let harmless: [Change; 6] = [
         |status| Verdict::Unknown.write_to(status),
-        |status| wrong_route(status).target = Some("eni-0a".into()),
+        |status| wrong_route(status).error = "RequestLimitExceeded".into(),
         |status| {
             let leftover = wrong_route(status);
             (leftover.is_absent, leftover.is_overdue) = (true, true);

@@ -288,7 +288,7 @@ impl Daemon {
             place: OnceLock::new(),
             health: health::external::serve(
                 self.in_force.subscribe(),
-                health::follow(self.in_force.subscribe(), counted),
+                health::follow(self.in_force.subscribe(), counted, || haproxy::ports(&Root::new("/"))),
             )?,
             waits: starting.waits().subscribe(),
             root: Root::new("/"),

@@ -139,6 +139,7 @@ impl Relay for KernelRelay {
         let Host { vips, haproxy_ports, .. } = self.host.clone();
         blocking(move || {
             let ports = haproxy_ports();
+            let _alone = sockets::CLOSING.write();
             sockets::close(&vips, |listed| {
                 listed.retain(|socket| sockets::is_haproxys(socket, ports.as_deref()));
                 if !is_wanted() {

@@ -3,11 +3,15 @@
 use std::ops::RangeInclusive;
 
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use super::RelayError;
 use vipd_model::Vip;
 use vipd_net::sock_diag;
+
+/// The relay and the removal of an address may close the same connections, and only one of them may count them. So the relay takes
+/// this lock for writing. The removals share it, because each has its own address.
+pub(crate) static CLOSING: RwLock<()> = RwLock::new(());
 
 /// Lists the connections to `vips`, including half-open and half-closed ones, but not those in TIME-WAIT.
 pub(crate) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
@@ -35,9 +39,6 @@ pub(super) fn is_haproxys(socket: &SocketId, ports: Option<&[RangeInclusive<u16>
 
 /// Lists the connections to `vips`, and aborts those that `choose` leaves in the list, as `ss --kill` does. Returns their number.
 pub(crate) fn close(vips: &[Vip], choose: impl FnOnce(&mut Vec<SocketId>)) -> Result<usize, RelayError> {
-    // The relay and the removal of an address may close the same connections, and only one of them may count them.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
     let mut sockets = list(vips)?;
     choose(&mut sockets);
     let count = sockets.len();

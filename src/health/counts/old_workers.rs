@@ -1,5 +1,5 @@
 //! Estimates the connections that HAProxy's old workers still serve after a reload, such as those of a pool. The runtime
-//! socket reaches only the newest process, so they are the kernel's connections to the VIPs minus those of that process.
+//! socket reaches only the newest process, so they are the kernel's connections to HAProxy's ports minus those of that process.
 //!
 //! Old workers accept no connection. So the counting ends once they have none, and begins again with the next process.
 
@@ -33,7 +33,7 @@ impl OldWorkers {
         self.empty_counts < EMPTY_COUNTS_MAX && self.pause_until.is_none_or(|until| now >= until)
     }
 
-    /// Records a count. `on_host` is `None` if the kernel has not listed its sockets.
+    /// Records a count. `on_host` is `None` if the ports are unknown, or the kernel has not listed its sockets.
     pub(super) fn note(&mut self, during: Range<Instant>, on_host: Option<u64>, of_newest: u64) {
         self.connections = on_host.unwrap_or(0).saturating_sub(of_newest);
         self.empty_counts = if self.connections == 0 { self.empty_counts + 1 } else { 0 };

@@ -83,7 +83,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         Some(Failure { verdict, problem: outage?, first_sign: first_sign.unwrap_or(now) })
     }
 
-    /// When `member` began to fail by its own account, or else when it was last heard.
+    /// When `member` began to fail by its own account, or else when it fell silent.
     fn first_sign(&self, now: Time, member: &Name) -> Option<Time> {
         let is_recent = |since: &Time| now.since(*since) < FAILURE_AGE_MAX;
         if *member == self.adapters.config.config.member {
@@ -92,6 +92,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let last_heard = match self.heard.get(member) {
             Some((at, report)) => match report.failing_for_ms {
                 Some(ms) => return Some(at.before(Duration::from_millis(ms))).filter(is_recent),
+                None if self.engine.is_present(member) => return None,
                 None => *at,
             },
             None => self.exits.get(member)?.at,

@@ -19,7 +19,7 @@ pub(super) fn is_outage(status: &Status) -> bool {
 fn has_stuck_route(status: &Status) -> bool {
     status.vips.iter().any(|vip| {
         let mut wrong = vip.routes.iter().filter(|route| !route.in_sync && !is_leftover(vip, route));
-        wrong.any(|route| route.is_overdue || !route.error.is_empty())
+        wrong.any(|route| route.is_overdue)
     })
 }
 

@@ -61,9 +61,10 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
 /// kept.
 pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
     let steps = [
+        drop_server_counts,
         drop_explanations,
         drop_repeats,
-        drop_counts,
+        drop_connections,
         drop_other_backends,
         drop_later_errors,
         cut_ports,
@@ -107,9 +108,12 @@ fn drop_repeats(mine: &mut proto::Member) {
     }
 }
 
-/// Only `status` shows these figures, so they must not displace anything by which a member decides.
-fn drop_counts(mine: &mut proto::Member) {
+/// Only `status` shows this figure and the next ones, so they must not displace anything by which a member decides.
+fn drop_connections(mine: &mut proto::Member) {
     mine.connections = None;
+}
+
+fn drop_server_counts(mine: &mut proto::Member) {
     for part in mine.declared.iter_mut().flat_map(|declared| &mut declared.parts) {
         (part.servers_up, part.servers) = (None, None);
     }

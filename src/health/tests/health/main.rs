@@ -30,7 +30,7 @@ fn spawn(config: &HealthConfig) -> Shown {
 }
 
 fn follow(config: watch::Receiver<InForce>) -> Shown {
-    verdicts(vipd_health::follow(config, watch::Sender::default()))
+    verdicts(vipd_health::follow(config, watch::Sender::default(), || None))
 }
 
 /// Passes on the verdicts alone. The checks end with the last receiver, as they do without this.

@@ -85,7 +85,7 @@ impl View<'_> {
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
             is_absent,
-            is_overdue: !in_sync && state != RouteState::Unknown && !self.has_just_moved(),
+            is_overdue: !in_sync && self.has_had_its_time(key),
             // The owner reads the routes again within moments of a move.
             outdated_read_ms: if self.engine.is_owner() {
                 None
@@ -95,11 +95,18 @@ impl View<'_> {
         }
     }
 
-    fn has_just_moved(&self) -> bool {
+    /// A move has [`MOVE_PATIENCE`], also if several owners try it in turn. Without a move, vipd corrects a route at once, unless
+    /// EC2 refuses.
+    fn has_had_its_time(&self, key: &RouteKey) -> bool {
         let ledger = self.engine.ledger();
-        let claimed = ledger.claim.as_ref().map(|claim| claim.at);
-        let reassigned = ledger.assignment.history.back().map(|entry| entry.at);
-        claimed.max(reassigned).is_some_and(|at| clock::wall().0.abs_diff(at.0) < millis(MOVE_PATIENCE))
+        let first_try =
+            ledger.moves.iter().rev().take_while(|moved| !moved.in_sync).last().map(|moved| moved.at);
+        let is_reassigned = ledger.assignment.unconfirmed.contains_key(&key.resource());
+        let reassigned = ledger.assignment.history.back().filter(|_| is_reassigned).map(|entry| entry.at);
+        match reassigned.max(first_try) {
+            Some(at) => clock::wall().0.abs_diff(at.0) >= millis(MOVE_PATIENCE),
+            None => self.engine.route_error(key).is_some(),
+        }
     }
 
     fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<Explanation> {

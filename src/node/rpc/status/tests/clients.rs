@@ -374,15 +374,21 @@ fn an_outdated_read_shows_its_age() {
 }
 
 #[test]
-fn a_wrong_route_is_overdue_unless_a_move_has_just_begun() {
+fn a_route_is_overdue_half_a_minute_after_its_first_move() {
     let is_overdue = |scene: &Scene| scene.view().status().vips[0].routes[0].is_overdue;
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
     assert!(!is_overdue(&scene));
     scene.read_routes(&[active("eni-0b")]);
-    assert!(is_overdue(&scene));
+    assert!(!is_overdue(&scene), "vipd is about to correct it");
     let mut ledger = scene.engine.ledger().clone();
-    ledger.claim.as_mut().unwrap().at = clock::wall();
-    scene.step(Event::Applied { ledger: ledger.into(), index: 9 });
+    let mut moved = ledger.moves.back().unwrap().clone();
+    (moved.in_sync, moved.at) = (false, clock::wall());
+    ledger.moves.push_back(moved.clone());
+    scene.step(Event::Applied { ledger: ledger.clone().into(), index: 9 });
     assert!(!scene.view().status().vips[0].routes[0].in_sync && !is_overdue(&scene));
+    ledger.moves.back_mut().unwrap().at.0 -= 31_000;
+    ledger.moves.push_back(moved);
+    scene.step(Event::Applied { ledger: ledger.into(), index: 10 });
+    assert!(is_overdue(&scene), "the next owner's turn does not restart the wait");
 }

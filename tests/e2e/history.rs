@@ -103,15 +103,13 @@ fn a_lost_owner_while_ec2_refuses() {
     story(&lab, &MEMBERS, |story| story["outages"][0]["until"] == told["outages"][0]["until"]);
 }
 
-/// Returns the lab, and its owner.
-fn with_shop(name: &str, options: &[&str]) -> (Lab, String) {
+fn with_shop(name: &str, options: &[&str]) -> Lab {
     let declared =
         ["--set", "health.service_ports=[8080,8443]", "--set", r#"health.required_backends=["shop"]"#];
     let lab = Lab::up_with(name, &[&["--no-vipd"], options, &declared[..], &LONG_CHECK_TIMEOUT[..]].concat());
     lab.start_with_frontends(SHOP, |_| {});
-    let owner = lab.steady();
     lab.wait_for_service();
-    (lab, owner)
+    lab
 }
 
 fn point_shop_to(lab: &Lab, members: &[&str], port: u16) {
@@ -122,7 +120,8 @@ fn point_shop_to(lab: &Lab, members: &[&str], port: u16) {
 
 #[test]
 fn an_application_that_is_down_everywhere() {
-    let (lab, owner) = with_shop("histapp", &[]);
+    let lab = with_shop("histapp", &[]);
+    let owner = lab.steady();
     let seen = failures_during(&lab, &format!("{VIP}:8443"), "/healthz", || {
         point_shop_to(&lab, &MEMBERS, 1);
         wait_until_told(&lab, &owner, "backend shop");
@@ -135,7 +134,7 @@ fn an_application_that_is_down_everywhere() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_backend_that_is_down_behind_a_follower() {
-    let (lab, _) = with_shop("histzone", &["--set", "vip.routing=zonal"]);
+    let lab = with_shop("histzone", &["--set", "vip.routing=zonal"]);
     if lab.wait_for_zonal_service() == "az-a" {
         lab.transfer_to("az-b");
     }

@@ -8,6 +8,7 @@ use crate::timeline::{Failure, OUTAGE_MIN, Observation};
 use vipd_api::verdict::Verdict;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
+use vipd_engine::decide::timing::REPORT_INTERVAL;
 use vipd_engine::decide::{Event, Notice, Now, Role};
 use vipd_model::{Name, Time};
 use vipd_runtime::clock;
@@ -17,6 +18,9 @@ const CALM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval during a move or an outage. News is judged this much later too, so that it does not delay a failover.
 const QUICK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A member that runs has reported within this time.
+const SILENCE_MIN: Duration = REPORT_INTERVAL.saturating_add(Duration::from_millis(500));
 
 /// An older silence of a member says nothing about the beginning of an outage, because HAProxy serves without vipd.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -92,7 +96,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let last_heard = match self.heard.get(member) {
             Some((at, report)) => match report.failing_for_ms {
                 Some(ms) => return Some(at.before(Duration::from_millis(ms))).filter(is_recent),
-                None if self.engine.is_present(member) => return None,
+                None if now.since(*at) < SILENCE_MIN => return None,
                 None => *at,
             },
             None => self.exits.get(member)?.at,

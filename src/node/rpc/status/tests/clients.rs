@@ -375,6 +375,8 @@ fn an_outdated_read_shows_its_age() {
 
 #[test]
 fn a_route_is_overdue_half_a_minute_after_its_first_move() {
+    use vipd_engine::ledger::Command;
+    use vipd_model::Term;
     let is_overdue = |scene: &Scene| scene.view().status().vips[0].routes[0].is_overdue;
     let mut scene = Scene::of_three();
     scene.read_routes(&[active("eni-0a")]);
@@ -382,9 +384,14 @@ fn a_route_is_overdue_half_a_minute_after_its_first_move() {
     scene.read_routes(&[active("eni-0b")]);
     assert!(!is_overdue(&scene), "vipd is about to correct it");
     let mut ledger = scene.engine.ledger().clone();
-    let mut moved = ledger.moves.back().unwrap().clone();
-    (moved.in_sync, moved.at) = (false, clock::wall());
-    ledger.moves.push_back(moved.clone());
+    let claim = Command::Claim {
+        member: "az-c".parse().unwrap(),
+        term: Term(9),
+        at: clock::wall(),
+        routes: Vec::new(),
+    };
+    ledger.apply(9, 9, &claim);
+    let moved = ledger.moves.back().unwrap().clone();
     scene.step(Event::Applied { ledger: ledger.clone().into(), index: 9 });
     assert!(!scene.view().status().vips[0].routes[0].in_sync && !is_overdue(&scene));
     ledger.moves.back_mut().unwrap().at.0 -= 31_000;

@@ -143,6 +143,7 @@ pub struct Driver<C, N> {
     outages: OutageWatch,
     /// When the clients have to be judged again.
     clients_due: vipd_model::Time,
+    clients_paused_until: vipd_model::Time,
     frozen_since: Option<vipd_model::Time>,
     /// The last value of [`RelayView::reset_total`].
     reset_total: usize,
@@ -242,6 +243,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             verdict: ChangeLog::default(),
             outages: OutageWatch::default(),
             clients_due: clock::now(),
+            clients_paused_until: clock::now(),
             frozen_since: None,
             reset_total: 0,
             without_majority: Lasting::default(),
@@ -312,7 +314,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
             self.show();
         }
-        self.watch_clients(now);
+        self.watch_clients();
         self.log_state();
     }
 

@@ -20,12 +20,18 @@ const TOLERANCE: Duration = Duration::from_secs(2);
 const SHOP: &str = "frontend second\n bind *:8443\n default_backend shop\n\
                     backend shop\n server one 127.0.0.1:8404 check pool-max-conn 0\n";
 
-/// Sends a request to `address` five times a second during `incident`, and until the client is served again. Returns the start of
+/// Sends a request from `client` to `address` five times a second during `incident`, and until the client is served again. Returns the start of
 /// the first request that has failed, and the time of the first answer after the last failure.
-fn failures_during(lab: &Lab, address: &str, path: &str, incident: impl FnOnce()) -> (Timestamp, Timestamp) {
+fn failures_during(
+    lab: &Lab,
+    client: &str,
+    address: &str,
+    path: &str,
+    incident: impl FnOnce(),
+) -> (Timestamp, Timestamp) {
     let (failed, answered) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let is_over = AtomicBool::new(false);
-    let request = || holds(lab.get("client", address, path)?.0 == 200, || "an error page".to_owned());
+    let request = || holds(lab.get(client, address, path)?.0 == 200, || "an error page".to_owned());
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // The limit ends the client if the incident panics.
@@ -89,7 +95,7 @@ fn wait_until_told(lab: &Lab, member: &str, cause: &str) {
 fn a_lost_owner_while_ec2_refuses() {
     let lab = Lab::up("histlost");
     let owner = lab.relay_is_ready();
-    let seen = failures_during(&lab, &format!("{VIP}:8080"), "/", || {
+    let seen = failures_during(&lab, "client", &format!("{VIP}:8080"), "/", || {
         lab.ok(&["ec2", "deny", "ReplaceRoute"]);
         lab.ok(&["cut", &owner]);
         wait_until_told(&lab, others(&owner)[0], "ReplaceRoute");
@@ -122,7 +128,7 @@ fn point_shop_to(lab: &Lab, members: &[&str], port: u16) {
 fn an_application_that_is_down_everywhere() {
     let lab = with_shop("histapp", &[]);
     let owner = lab.steady();
-    let seen = failures_during(&lab, &format!("{VIP}:8443"), "/healthz", || {
+    let seen = failures_during(&lab, "client", &format!("{VIP}:8443"), "/healthz", || {
         point_shop_to(&lab, &MEMBERS, 1);
         wait_until_told(&lab, &owner, "backend shop");
         point_shop_to(&lab, &MEMBERS, 8404);
@@ -130,15 +136,14 @@ fn an_application_that_is_down_everywhere() {
     assert_one_outage(&lab, &MEMBERS, seen, "backend shop");
 }
 
-/// The client's zone is that of az-a.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_backend_that_is_down_behind_a_follower() {
-    let lab = with_shop("histzone", &["--set", "vip.routing=zonal"]);
+    let lab = with_shop("histzone", &["--routing", "zonal"]);
     if lab.wait_for_zonal_service() == "az-a" {
         lab.transfer_to("az-b");
     }
-    let seen = failures_during(&lab, &format!("{VIP}:8443"), "/healthz", || {
+    let seen = failures_during(&lab, "client-a", &format!("{VIP}:8443"), "/healthz", || {
         point_shop_to(&lab, &["az-a"], 1);
         std::thread::sleep(TOLERANCE);
     });
@@ -151,7 +156,7 @@ fn a_closed_port_is_an_outage_before_its_move() {
     let lab = Lab::up("histport");
     let owner = lab.relay_is_ready();
     lab.wait_for_all_probes();
-    let seen = failures_during(&lab, &format!("{VIP}:8080"), "/", || {
+    let seen = failures_during(&lab, "client", &format!("{VIP}:8080"), "/", || {
         lab.drop_arriving(&owner, "tcp dport 8080");
         lab.wait_for_takeover_from(&owner);
     });
@@ -228,7 +233,7 @@ fn an_outage_without_a_majority() {
     let lab = Lab::up("histalone");
     let owner = lab.relay_is_ready();
     let [lost, survivor] = others(&owner)[..] else { panic!("three members") };
-    let seen = failures_during(&lab, &format!("{VIP}:8080"), "/", || {
+    let seen = failures_during(&lab, "client", &format!("{VIP}:8080"), "/", || {
         lab.ok(&["kill", lost, "--only", "vipd"]);
         lab.ok(&["cut", &owner]);
         wait_until_told(&lab, survivor, "without a majority");

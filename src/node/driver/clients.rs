@@ -19,6 +19,9 @@ const CALM_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval during a move or an outage. News is judged this much later too, so that it does not delay a failover.
 const QUICK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Judging takes at most a twentieth of the time, however many routes and ports there are, so that it cannot starve a move.
+const PAUSE_FACTOR: u32 = 20;
+
 /// A member that runs has reported within this time.
 const SILENCE_MIN: Duration = REPORT_INTERVAL.saturating_add(Duration::from_millis(500));
 
@@ -30,8 +33,9 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(20);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Judges the clients when that is due. A follower leaves it to the leader, unless it has no majority.
-    pub(super) fn watch_clients(&mut self, now: Time) {
-        if now < self.clients_due {
+    pub(super) fn watch_clients(&mut self) {
+        let now = clock::now();
+        if now < self.clients_due.max(self.clients_paused_until) {
             return;
         }
         let has_majority = self.view().has_quorum();
@@ -42,6 +46,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let failure = judgement.and_then(|judgement| self.failure(now, judgement));
         let is_calm = judges && failure.is_none() && self.engine.ledger().is_in_sync();
         self.clients_due = now + if is_calm { CALM_INTERVAL } else { QUICK_INTERVAL };
+        self.clients_paused_until = now + clock::now().since(now) * PAUSE_FACTOR;
         let leader = self.engine.raft().leader_name().cloned();
         let leader_heard = if is_leader { None } else { self.adapters.consensus.heard() };
         let leader_silence = leader_heard.map_or_default(|heard| now.since(heard));

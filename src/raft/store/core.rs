@@ -58,6 +58,8 @@ impl Core {
     ) -> Result<(Self, Mark), StoreError> {
         dir::prepare(dir)?;
         let lock = dir::lock(dir, member)?;
+        // The lock shows that no other vipd is saving a file here.
+        vipd_config::file::remove_temporary_files(dir);
         dir::set_aside_if_abandoned(dir)?;
         dir::remove_unfinished_snapshots(dir).map_err(StoreError::unwritable(dir))?;
         space::prepare_open(dir);

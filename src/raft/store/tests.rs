@@ -284,6 +284,16 @@ async fn abandoning_data_starts_a_new_incarnation() {
     }
 }
 
+#[test]
+fn opening_removes_the_temporary_files_of_a_killed_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let files =
+        [".tmpAb12Cd", ".tmp-dropped-ledger.json~Ab12Cd", "addresses"].map(|name| dir.path().join(name));
+    files.iter().for_each(|path| std::fs::write(path, "").unwrap());
+    let _store = open(dir.path()).unwrap();
+    assert_eq!(files.map(|path| path.exists()), [false, false, true]);
+}
+
 #[tokio::test]
 async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     use openraft::RaftLogReader as _;

@@ -12,6 +12,7 @@
 //! The member keeps its identity and its vote, so it can rebuild even if the others have no majority without it. It sets its
 //! ledger aside, and restarts without its log. Once it has the leader's, it logs which of the operators' orders differ.
 
+use std::io;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::Shared;
 use super::types::{LogId, Raft, Vote};
-use crate::store::Applied;
+use crate::store::{Applied, DurableState, StoreError};
 use vipd_api::problem::Names;
 use vipd_api::proto;
 use vipd_engine::ledger::Ledger;
@@ -73,6 +74,18 @@ impl Rebuild {
         progress.failure = None;
         std::mem::take(&mut progress.is_unconfirmed)
     }
+}
+
+struct Dropped {
+    /// Why the ledger could not be set aside. A full disk must not prevent the rebuild.
+    ledger_error: Option<io::Error>,
+}
+
+/// Sets `ledger` aside, and only then marks the log as dropped. In the other order, a crash in between would lose the ledger.
+fn drop_log(store: &dyn DurableState, ledger: Option<&Ledger>) -> Result<Dropped, StoreError> {
+    let ledger_error = ledger.and_then(|ledger| store.set_ledger_aside(ledger).err());
+    store.drop_log()?;
+    Ok(Dropped { ledger_error })
 }
 
 /// Describes how the orders and the members differ. An operator may have changed either ledger since the histories have split.
@@ -214,10 +227,15 @@ impl Shared {
         if self.copies.is_reverted() {
             return;
         }
-        if let Err(error) = self.store.drop_log() {
-            let cause = std::error::Error::source(&error).map_or_default(|source| format!(": {source}"));
-            return self.rebuild.fail(format!("{error}{cause}"));
-        }
+        // A ledger that is still being rebuilt must not replace the evidence.
+        let evidence = if self.rebuild.is_unconfirmed() { None } else { Some(&**ledger) };
+        let dropped = match drop_log(&*self.store, evidence) {
+            Ok(dropped) => dropped,
+            Err(error) => {
+                let cause = std::error::Error::source(&error).map_or_default(|source| format!(": {source}"));
+                return self.rebuild.fail(format!("{error}{cause}"));
+            }
+        };
         tracing::error!(
             index,
             members = %Names::of(&ledger.members),
@@ -226,10 +244,7 @@ impl Shared {
             "this member has applied log entries that the owner does not have, as happens after a majority has started from \
              backups. It drops its log, and rebuilds its ledger from the owner's"
         );
-        // A ledger that is still being rebuilt must not replace the evidence.
-        if !self.rebuild.is_unconfirmed()
-            && let Err(error) = self.store.set_ledger_aside(ledger)
-        {
+        if let Some(error) = dropped.ledger_error {
             tracing::warn!(%error, "the ledger cannot be set aside, so compare the line above with vipctl status");
         }
         self.copies.restart();
@@ -298,6 +313,25 @@ mod tests {
         );
         let applied = Applied { ledger: ledger.into(), ..Applied::default() };
         assert_eq!((CHECKSUM_VERSION, checksum(&applied)), (0, 2_636_462_732));
+    }
+
+    /// A directory in the place of a file stops the work at that file.
+    #[test]
+    fn the_ledger_is_on_disk_before_the_log_is_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cluster, member] = ["edge", "az-a"].map(|name| name.parse().unwrap());
+        let store =
+            crate::store::Store::open(dir.path(), &cluster, &member, std::sync::Arc::new(|_| ())).unwrap();
+        let ledger = ledger_of([json!({"type": "pause", "at": 7})]);
+        let [marker, file] = ["diverged", "dropped-ledger.json"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&marker).unwrap();
+        assert!(drop_log(&store, Some(&ledger)).is_err());
+        assert_eq!(store.dropped_ledger().as_ref(), Some(&ledger));
+
+        std::fs::remove_file(&file).unwrap();
+        std::fs::rename(&marker, &file).unwrap();
+        assert!(drop_log(&store, Some(&ledger)).unwrap().ledger_error.is_some());
+        assert!(marker.is_file());
     }
 
     #[test]

@@ -6,23 +6,23 @@
 //!         -- the lists ---------------> az-c  verifies the CA's signatures, ends the revoked connections, saves them
 //! ```
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::task::spawn_blocking;
 
 use vipd_engine::decide::timing::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use vipd_model::{Name, Time};
 use vipd_raft::{Answer, Consensus, Heard, Verb, Who};
-use vipd_runtime::clock;
 use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::log_limit::Refusals;
+use vipd_runtime::{background, clock};
 use vipd_transport::tls::{Credentials, Offer, Taken};
 
 /// The timeout for fetching lists. The largest response (1 MiB) takes a second on a slow network.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after a response without news. It limits the work that a member can cause by announcing ever other lists.
+const FETCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The delay before another attempt to save the lists, for example on a full disk.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -45,25 +45,50 @@ pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
         let wanted: Vec<(Name, Offer)> = missing(&credentials, &heard.borrow_and_update(), clock::now())
             .map(|(member, offer)| (member.clone(), offer))
             .collect();
+        let mut pause = REPORT_INTERVAL;
         for (member, offer) in &wanted {
-            let Some(taken) = fetch_page(&consensus, &credentials, member, offer).await else { continue };
-            if taken.has_news {
-                tracing::info!(from = %member, "took a new revocation list from another member");
-            }
-            if let Some(why) = taken.refused {
-                refusals.log(member, format_args!("a revocation list is refused: {why}"));
+            if fetch_news(&consensus, &credentials, member, offer, &refusals).await {
+                pause = FETCH_PAUSE;
             }
         }
         if !wanted.is_empty() {
-            // Limit the work that a member can cause by announcing ever new lists.
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            tokio::time::sleep(pause).await;
         } else if heard.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Returns `None` if `member` has not responded, or if another member has provided the same lists meanwhile.
+/// Fetches from `member` for as long as each response has news. Only a CA can sign news, so `member` cannot keep the others
+/// waiting for ever. Returns false if it has sent nothing.
+async fn fetch_news(
+    consensus: &Consensus,
+    credentials: &Arc<Credentials>,
+    member: &Name,
+    offer: &Offer,
+    refusals: &Refusals,
+) -> bool {
+    let Some(mut taken) = fetch_page(consensus, credentials, member, offer).await else { return false };
+    if taken.has_news {
+        tracing::info!(from = %member, "took a new revocation list from another member");
+    }
+    loop {
+        if let Some(why) = taken.refused {
+            refusals.log(member, format_args!("a revocation list is refused: {why}"));
+        }
+        if !taken.has_news {
+            return true;
+        }
+        let Some(next) = fetch_page(consensus, credentials, member, offer).await else { break };
+        taken = next;
+    }
+    let credentials = Arc::clone(credentials);
+    // If no thread can be started, the next response or reload does this work.
+    let _ = background::spawn(move || credentials.abandon_fetch()).await;
+    true
+}
+
+/// Returns `None` if `member` has not responded, or if nothing of `offer` is left to fetch.
 async fn fetch_page(
     consensus: &Consensus,
     credentials: &Arc<Credentials>,
@@ -75,7 +100,7 @@ async fn fetch_page(
     let Answer::RevocationList(lists) = answer else { return None };
     let (credentials, member, offer) = (Arc::clone(credentials), member.clone(), offer.clone());
     // Verifying the lists and every open connection must not delay the heartbeats.
-    spawn_blocking(move || credentials.take_lists(&member, &offer, lists)).await.ok()
+    background::spawn(move || credentials.take_lists(&member, &offer, lists)).await.ok()
 }
 
 /// Saves the lists in the data directory, now and after each change, until the process exits.
@@ -84,7 +109,7 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
     let mut fault = LastingFault::default();
     loop {
         let (credentials, directory) = (Arc::clone(&credentials), data_dir.clone());
-        if let Ok(Err(error)) = spawn_blocking(move || save(&credentials, &directory)).await {
+        if let Err(error) = background::spawn(move || credentials.save_lists(&directory)).await.flatten() {
             if fault.failed(&error.kind().to_string()) {
                 let directory = data_dir.display();
                 tracing::warn!(%error, "the revocation lists cannot be saved in {directory}, so a restart would use older ones at first");
@@ -94,12 +119,4 @@ pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
             return;
         }
     }
-}
-
-fn save(credentials: &Credentials, directory: &Path) -> io::Result<()> {
-    let (path, text) = credentials.lists_to_keep(directory);
-    if std::fs::read(&path).unwrap_or_default() == text.as_bytes() {
-        return Ok(());
-    }
-    vipd_config::file::replace(&path, text.as_bytes())
 }

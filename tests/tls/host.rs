@@ -3,12 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tempfile::TempDir;
 use vipd_api::proto;
 use vipd_config::Config;
-use vipd_transport::tls::{Credentials, Files, ListError, LoadError, Port, Transport};
+use vipd_transport::tls::{Credentials, Files, ListError, LoadError, Port, Taken, Transport, kept_lists};
 
 use crate::handshake::{meet, member_a, name};
 use crate::pki::Pki;
@@ -57,8 +58,16 @@ impl Host {
     }
 
     pub fn save(&self) {
-        let (path, text) = self.credentials.lists_to_keep(&self.config.data_dir);
-        fs::write(path, text).unwrap();
+        self.credentials.save_lists(&self.config.data_dir).unwrap();
+    }
+
+    pub fn history(&self) -> PathBuf {
+        self.config.data_dir.join("revocation-history.pem")
+    }
+
+    pub fn kept_count(&self) -> usize {
+        self.save();
+        kept_lists(&self.config.data_dir).len()
     }
 
     pub fn restart(&mut self) -> Result<(), LoadError> {
@@ -72,13 +81,15 @@ impl Host {
 
     /// Fetches whatever `other` announces, as from az-b. Returns why lists were refused.
     pub fn fetch(&self, other: &Self) -> Vec<ListError> {
+        std::iter::from_fn(|| self.fetch_page(other)).filter_map(|taken| taken.refused).collect()
+    }
+
+    /// Returns `None` if nothing is left to fetch.
+    pub fn fetch_page(&self, other: &Self) -> Option<Taken> {
         let member = name("az-b");
-        let mut refused = Vec::new();
-        while let Some(offer) = self.credentials.open_offer(&member, &other.report()) {
-            let answer = other.credentials.answer(&self.credentials.next_request(&member, &offer).unwrap());
-            refused.extend(self.credentials.take_lists(&member, &offer, answer).refused);
-        }
-        refused
+        let offer = self.credentials.open_offer(&member, &other.report())?;
+        let answer = other.credentials.answer(&self.credentials.next_request(&member, &offer).unwrap());
+        Some(self.credentials.take_lists(&member, &offer, answer))
     }
 
     /// The CA whose list `other` uses in vain, as far as this host is concerned.

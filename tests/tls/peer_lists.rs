@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use vipd_api::proto::{self, RevocationList};
 use vipd_testkit::random::Random;
-use vipd_transport::tls::{KEPT_MAX_MIB, ListError, kept_lists};
+use vipd_transport::tls::{KEPT_WARNING_MIB, ListError, kept_lists};
 
 use crate::handshake::name;
 use crate::host::{Host, OWN_SERIAL, operator};
@@ -38,11 +38,6 @@ impl Host {
 
     fn take(&self, der: Vec<u8>) -> Option<ListError> {
         self.take_all(vec![der])
-    }
-
-    fn kept_count(&self) -> usize {
-        let (_, text) = self.credentials.lists_to_keep(&self.config.data_dir);
-        text.matches("BEGIN X509 CRL").count()
     }
 }
 
@@ -121,12 +116,12 @@ async fn ten_years_of_daily_lists_take_little_room() {
 
 /// A long distribution point makes the lists large, so that they also fill many responses.
 #[tokio::test]
-async fn nothing_is_forgotten_past_the_limit() {
+async fn nothing_is_forgotten_past_the_warning() {
     const POINT_BYTES: usize = 60 << 10;
     let pki = Pki::new();
     let [mut host, new_host] = [(); 2].map(|()| Host::new(&pki));
     let point = "x".repeat(POINT_BYTES);
-    let serials = Vec::from_iter(100..100 + ((KEPT_MAX_MIB << 20) / POINT_BYTES) as u64);
+    let serials = Vec::from_iter(100..100 + ((KEPT_WARNING_MIB << 20) / POINT_BYTES) as u64);
     let (most, rest) = serials.split_at(serials.len() - 20);
     for part in [most, rest] {
         assert!(!host.credentials.keeps_too_many_lists());
@@ -231,6 +226,59 @@ fn members_with_the_same_revocations_fetch_nothing() {
         host.credentials.open_offer(&name("az-b"), &other.report()).is_none(),
         "an older tls.crl is no news"
     );
+}
+
+/// Returns a member whose lists take one response each, and revoke `serials`.
+fn host_with_long_lists(pki: &Pki, serials: std::ops::Range<u64>) -> Host {
+    let host = Host::new(pki);
+    let padding = Vec::from_iter(1 << 40..(1 << 40) + 22_000);
+    let list = |serial| der(&pki.list(serial, &[&padding[..], &[serial]].concat(), None));
+    assert_eq!(host.take_all(serials.map(list).collect()), None);
+    host
+}
+
+/// The work that depends on all lists must not be repeated for each response: pruning, saving, and the others' fetching.
+#[test]
+fn a_newcomer_announces_and_saves_its_lists_once() {
+    let pki = Pki::new();
+    let (complete, newcomer) = (host_with_long_lists(&pki, 100..103), Host::new(&pki));
+    complete.fetch(&newcomer);
+    let changes = newcomer.credentials.changes();
+    for page in 0..3 {
+        assert!(!changes.has_changed().unwrap(), "page {page}");
+        assert_eq!(complete.fetch_page(&newcomer), None, "page {page}");
+        assert!(newcomer.fetch_page(&complete).unwrap().has_news, "page {page}");
+    }
+    assert!(changes.has_changed().unwrap());
+    assert_eq!(newcomer.report(), complete.report());
+}
+
+#[tokio::test]
+async fn a_part_of_the_lists_applies_at_once_and_is_passed_on() {
+    let pki = Pki::new();
+    let [newcomer, third] = [(); 2].map(|()| Host::new(&pki));
+    let revoked = operator(&pki, 101, &pki);
+    newcomer.fetch_page(&host_with_long_lists(&pki, 100..102)).unwrap();
+    assert!(!newcomer.admits(&revoked).await);
+    newcomer.credentials.abandon_fetch();
+    third.fetch(&newcomer);
+    assert!(!third.admits(&revoked).await);
+}
+
+#[test]
+fn a_member_fetches_nothing_that_it_had_earlier() {
+    let pki = Pki::new();
+    let [mut ahead, behind, newcomer] = [(); 3].map(|()| Host::new(&pki));
+    ahead.load(&pki.list(6, &[ALICE], None));
+    behind.fetch(&ahead);
+    let newest = pki.list(7, &[BOB], None);
+    ahead.load(&newest);
+    assert_eq!(ahead.fetch_page(&behind), None);
+
+    ahead.save();
+    ahead.restart().unwrap();
+    newcomer.load(&newest);
+    assert_eq!(ahead.fetch_page(&newcomer), None, "it has the same tls.crl, and nothing else");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber,
+    SigningKey as _,
 };
 use tempfile::TempDir;
 use time::{Duration, OffsetDateTime};
@@ -133,6 +134,24 @@ impl Pki {
 }
 
 impl Pki {
+    /// Signs one of this CA's lists again, without the identifier of its key. OpenSSL leaves that out by default.
+    pub fn without_key_id(&self, list: &str) -> String {
+        const KEY_ID: &[u8] = b"\x06\x03\x55\x1d\x23";
+        const UNKNOWN_EXTENSION: &[u8] = b"\x06\x03\x55\x1d\x7f";
+        let der = with_replaced(pem::parse(list).unwrap().contents(), KEY_ID, UNKNOWN_EXTENSION);
+        let (_, parts) = split_element(&der).0;
+        let ((header, content), rest) = split_element(parts);
+        let (content, algorithm) = ([header, content].concat(), split_element(rest).0);
+        let signature = self.issuer.key().sign(&content).unwrap();
+        let signature = [&[3, signature.len() as u8 + 1, 0][..], &signature].concat();
+        let parts = [&content[..], algorithm.0, algorithm.1, &signature].concat();
+        let length = match u8::try_from(parts.len()) {
+            Ok(length) => vec![0x81, length],
+            Err(_) => [&[0x82][..], &(parts.len() as u16).to_be_bytes()].concat(),
+        };
+        list_in_pem([&[0x30][..], &length, &parts].concat())
+    }
+
     /// Takes back the certificates with these serial numbers; the list should be renewed after so many days.
     pub fn revoke(&self, serials: &[u64], days: i64) -> PathBuf {
         self.write_list("crl.pem", 1, serials, days)
@@ -170,6 +189,38 @@ impl Pki {
         };
         list.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
+}
+
+/// Makes a list say that it is signed with ECDSA and SHA-512, which vipd cannot verify.
+pub fn with_sha512(list: &str) -> String {
+    let algorithm = |digest: u8| [0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, digest];
+    list_in_pem(with_replaced(pem::parse(list).unwrap().contents(), &algorithm(2), &algorithm(4)))
+}
+
+fn list_in_pem(der: Vec<u8>) -> String {
+    pem::encode(&pem::Pem::new("X509 CRL", der))
+}
+
+fn with_replaced(der: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
+    let mut changed = der.to_vec();
+    for (at, _) in der.windows(old.len()).enumerate().filter(|(_, bytes)| *bytes == old) {
+        changed.splice(at..at + old.len(), new.iter().copied());
+    }
+    assert_ne!(changed, der);
+    changed
+}
+
+/// Returns the header and the content of the first element in `der`, and what follows it.
+fn split_element(der: &[u8]) -> ((&[u8], &[u8]), &[u8]) {
+    let (header_length, length) = match *der {
+        [_, 0x82, high, low, ..] => (4, u16::from_be_bytes([high, low])),
+        [_, 0x81, length, ..] => (3, length.into()),
+        [_, length, ..] => (2, length.into()),
+        _ => (0, 0),
+    };
+    let (header, rest) = der.split_at(header_length);
+    let (content, rest) = rest.split_at(length.into());
+    ((header, content), rest)
 }
 
 pub fn chmod(path: &Path, mode: u32) {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use vipd_config::file::Version;
 use vipd_config::{Config, InForce};
 use vipd_model::WallMs;
-use vipd_runtime::clock;
+use vipd_runtime::{background, clock};
 use vipd_transport::tls::{Credentials, Files, Transport};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -32,9 +32,12 @@ pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_forc
             if let Some(credentials) = &credentials {
                 take_changed(credentials);
             }
-            known.filter(Valid::still_holds).map_or_else(|| validate(&path), Ok)
+            match known {
+                Some(valid) if valid.still_holds() => Ok(Ok(valid)),
+                _ => background::run(|| validate(&path, credentials.as_deref())),
+            }
         });
-        let Ok(result) = look.await else { continue };
+        let Ok(Ok(result)) = look.await else { continue };
         let problem: Option<String> =
             result.as_ref().err().map(|why| why.chars().take(PROBLEM_MAX).collect());
         valid = result.ok();
@@ -52,7 +55,7 @@ pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_forc
 /// Reloads the TLS files if they have changed. If the certificate and the key do not match, the old pair stays in use,
 /// because a renewal may have replaced only one file so far.
 fn take_changed(credentials: &Credentials) {
-    if credentials.are_outdated() && credentials.reload().is_ok() {
+    if credentials.are_outdated() && matches!(background::run(|| credentials.reload()), Ok(Ok(()))) {
         tracing::info!("the TLS files have changed, and are in use");
     }
 }
@@ -73,12 +76,15 @@ impl Valid {
 }
 
 /// Returns why vipd would not start with the configuration at `path`.
-fn validate(path: &Path) -> Result<Valid, String> {
+fn validate(path: &Path, running: Option<&Credentials>) -> Result<Valid, String> {
     // A file that has just changed may change again unnoticed, so it gets no version, and is read once more.
     let version = |path: &Path| (path.to_owned(), Version::of(path).filter(|version| version.is_settled()));
     let mut files = vec![version(path)];
     let config = Config::load(path).map_err(|error| error.to_string())?;
     files.extend(Files::of(&config.tls).iter().flat_map(Files::paths).map(|path| version(path)));
-    let transport = Transport::of_member(&config).map_err(|error| format!("{error}; {}", error.next()))?;
-    Ok(Valid { files, period: transport.credentials().map(|credentials| credentials.validity()) })
+    let period = match (Files::of(&config.tls), running) {
+        (Some(tls), Some(running)) => running.check_start(tls, &config).map(Some),
+        _ => Transport::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
+    };
+    Ok(Valid { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
 }

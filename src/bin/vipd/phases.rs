@@ -59,7 +59,8 @@ pub async fn run(
     log: log::Filter,
     log_queue: &log::Queue,
 ) -> anyhow::Result<()> {
-    for warning in config.warnings() {
+    let of_lists = transport.credentials().map_or_default(|credentials| credentials.start_warnings());
+    for warning in config.warnings().into_iter().chain(of_lists) {
         tracing::warn!("{warning}");
     }
     may_configure()?;

@@ -71,7 +71,7 @@ impl Reloader {
         let after = before.reload(newer);
         if let Some(credentials) = self.credentials.clone() {
             // A reload verifies every open connection again, which must not delay the heartbeats.
-            let reloaded = tokio::task::spawn_blocking(move || credentials.reload());
+            let reloaded = vipd_runtime::background::spawn(move || credentials.reload());
             reloaded
                 .await
                 .context("the TLS files were not read")?

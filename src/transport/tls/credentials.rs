@@ -22,8 +22,9 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use self::exchange::Fetched;
+use self::exchange::{Fetched, Offered};
 pub use self::exchange::{Offer, Taken};
+use self::kept::Saved;
 pub use self::kept::kept_lists;
 use super::error::{ConnectError, LoadError};
 use super::expiry::Lifetime;
@@ -35,8 +36,7 @@ use super::verify::{Clients, ExpectedPeer, Server, provider};
 use super::wire::Wire;
 use vipd_config::Config;
 use vipd_model::{Name, WallMs};
-use vipd_runtime::clock;
-use vipd_runtime::dns;
+use vipd_runtime::{background, clock, dns};
 
 /// The delay between the connection attempts if a name has several addresses. A member in another zone answers within a
 /// few milliseconds, so one attempt is usually enough. All attempts fit within the 500 ms connect timeout between
@@ -64,7 +64,11 @@ pub struct Credentials {
     changing: Mutex<()>,
     changed: watch::Sender<()>,
     sessions: Sessions,
+    offered: Mutex<Offered>,
     fetched: Mutex<Fetched>,
+    saved: Mutex<Option<Saved>>,
+    /// What was wrong with the lists in the data directory at the start.
+    damage: Option<String>,
 }
 
 /// Whose certificate the file must contain.
@@ -81,8 +85,6 @@ struct Ready {
     /// The version of the files, taken just before they were read.
     version: Version,
     material: Material,
-    /// See [`Credentials::lists_digest`]. Every report needs it.
-    lists_digest: String,
     peer: Arc<ServerConfig>,
     operators: Arc<ServerConfig>,
 }
@@ -103,11 +105,14 @@ impl Credentials {
         Ok(Self {
             files,
             wanted,
+            offered: Mutex::new(Offered::new(material.revocations())),
             ready: RwLock::new(Arc::new(Ready::new(version, material)?)),
             changing: Mutex::default(),
             changed: watch::Sender::default(),
             sessions: Sessions::default(),
             fetched: Mutex::default(),
+            saved: Mutex::default(),
+            damage: None,
         })
     }
 
@@ -118,12 +123,27 @@ impl Credentials {
         let _changing = self.changing.lock();
         material.add_lists(self.ready().material.revocations().all().cloned());
         material.refuse_own_revocation(&self.files)?;
+        material.prune_lists();
         self.replace(Ready::new(version, material)?);
+        self.announce_lists();
         self.fetched.lock().on_reload();
+        for doubt in self.list_doubts() {
+            tracing::warn!("{doubt}");
+        }
         Ok(())
     }
 
-    /// Returns true if one of `lists` was news.
+    /// Checks that a member would start with `files`, and returns their [`validity`](Self::validity). The revocation lists
+    /// in memory stand in for those in the data directory.
+    pub fn check_start(&self, files: Files, config: &Config) -> Result<(WallMs, WallMs), LoadError> {
+        let wanted = Wanted::Member { cluster: config.cluster.clone(), name: config.member.clone() };
+        let (_, mut material) = read(&files, &wanted)?;
+        material.add_lists(self.ready().material.revocations().all().cloned());
+        material.refuse_own_revocation(&files)?;
+        Ok((material.from, material.until))
+    }
+
+    /// Puts `lists` in force. Returns true if one of them was news. [`Self::settle_lists`] has to follow.
     fn add_lists(&self, lists: Vec<Arc<List>>) -> Result<bool, rustls::Error> {
         let before = self.ready();
         let mut material = before.material.clone();
@@ -134,11 +154,40 @@ impl Credentials {
         Ok(has_news)
     }
 
+    /// Drops the lists that the added ones have made needless, and announces the result.
+    fn settle_lists(&self) -> Result<(), rustls::Error> {
+        let before = self.ready();
+        if before.material.revocations().needs_pruning() {
+            let mut material = before.material.clone();
+            material.prune_lists();
+            self.replace(Ready::new(before.version.clone(), material)?);
+            self.announce_lists();
+        }
+        Ok(())
+    }
+
+    /// Offers the lists in force to the other members, and has them saved.
+    fn announce_lists(&self) {
+        let next = Offered::new(self.ready().material.revocations());
+        self.offered.lock().advance(next);
+        self.changed.send_replace(());
+    }
+
     fn replace(&self, ready: Ready) {
         let ready = Arc::new(ready);
-        *self.ready.write() = Arc::clone(&ready);
+        // Free the old lists only after the lock is released, because every handshake takes that lock.
+        let _old = std::mem::replace(&mut *self.ready.write(), Arc::clone(&ready));
         self.sessions.verify_again(&ready.material.issued);
-        self.changed.send_replace(());
+    }
+
+    /// Returns a warning for each list in `tls.crl` that should be verifiable and is not.
+    pub(super) fn list_doubts(&self) -> Vec<String> {
+        self.ready().material.revocations().doubts.clone()
+    }
+
+    /// Returns what was wrong with the revocation lists at the start. vipd loads them before it has a log.
+    pub fn start_warnings(&self) -> Vec<String> {
+        self.damage.iter().cloned().chain(self.list_doubts()).collect()
     }
 
     /// Whether a file has changed since it was read.
@@ -235,7 +284,7 @@ impl Ready {
     fn new(version: Version, material: Material) -> Result<Self, rustls::Error> {
         let peer = server(&material, Port::Peer)?;
         let operators = server(&material, Port::Operators)?;
-        Ok(Self { version, peer, operators, lists_digest: material.revocations().digest(), material })
+        Ok(Self { version, peer, operators, material })
     }
 }
 
@@ -341,8 +390,10 @@ impl Transport {
     /// Loads and validates a member's TLS files, together with the revocation lists in its data directory.
     pub fn of_member(config: &Config) -> Result<Self, LoadError> {
         let Some(files) = Files::of(&config.tls) else { return Ok(Transport::Insecure) };
-        let credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
-        credentials.restore_lists(&config.data_dir)?;
+        let mut credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
+        let mut restore = || credentials.restore_lists(&config.data_dir);
+        // A host that cannot start a thread still needs the lists.
+        background::run(&mut restore).unwrap_or_else(|_| restore())?;
         Ok(Transport::Mutual(Arc::new(credentials)))
     }
 

@@ -153,7 +153,7 @@ impl Credentials {
 
     /// Returns the messages of the current warnings about the certificate and the revocation lists.
     pub fn warnings(&self) -> Vec<String> {
-        self.worries().into_iter().map(|worry| self.words(worry)).collect()
+        self.worries().into_iter().map(|worry| self.words(worry)).chain(self.list_doubts()).collect()
     }
 
     fn words(&self, worry: Worry) -> String {

@@ -139,6 +139,10 @@ impl Material {
         Arc::make_mut(&mut self.issued.revocations).add(lists)
     }
 
+    pub(super) fn prune_lists(&mut self) {
+        Arc::make_mut(&mut self.issued.revocations).prune();
+    }
+
     /// Fails if the own certificate is revoked, because every other member would refuse it.
     pub(super) fn refuse_own_revocation(&self, files: &Files) -> Result<(), LoadError> {
         self.issued.verify(&self.key.cert, self.until).map_err(|error| unfit(files, &error, None))

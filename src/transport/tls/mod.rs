@@ -36,7 +36,7 @@ pub use lists::ListError;
 pub use material::{Files, Material};
 pub use pem::{PemError, certificates, private_key};
 pub use public::{PublicClient, public_client};
-pub use revocations::KEPT_MAX_MIB;
+pub use revocations::{KEPT_MAX_MIB, KEPT_WARNING_MIB};
 pub use sessions::Session;
 pub use shown::{
     Described, DescribedList, Revoked, ShowError, describe, describe_lists, next_update, revoked,

@@ -4,7 +4,7 @@ use super::View;
 use super::members::Seen;
 use vipd_api::problem::{Kind, Names, per_member};
 use vipd_api::proto::{self, Problem};
-use vipd_transport::tls::KEPT_MAX_MIB;
+use vipd_transport::tls::{KEPT_MAX_MIB, KEPT_WARNING_MIB};
 
 impl View<'_> {
     /// Returns a list that another member uses and the local member cannot verify, for the local member's report.
@@ -19,7 +19,7 @@ impl View<'_> {
 
 pub(super) fn problems(members: &[Seen<'_>]) -> Vec<Problem> {
     let mut all = per_member(members, unverified);
-    all.extend(per_member(members, over_limit));
+    all.extend(per_member(members, near_limit));
     all
 }
 
@@ -35,11 +35,13 @@ fn unverified(member: &Seen<'_>, who: &Names) -> Option<Problem> {
     Some(Problem::new(Kind::ListUnverified, summary).with_remedy(remedy))
 }
 
-fn over_limit(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn near_limit(member: &Seen<'_>, who: &Names) -> Option<Problem> {
     if !member.wire.too_many_lists {
         return None;
     }
-    let summary = format!("the revocation lists on {who} exceed the limit of {KEPT_MAX_MIB} MiB");
+    let summary = format!(
+        "the revocation lists on {who} take more than {KEPT_WARNING_MIB} MiB, and the limit is {KEPT_MAX_MIB} MiB"
+    );
     let problem = Problem::new(Kind::ListsTooLarge, summary)
         .with_remedy("give the cluster a CA with shorter lists (SECURITY.md, \"What a member keeps\")")
         .with_remark("no revocation is forgotten, but vipd takes more and more memory");

@@ -1,13 +1,56 @@
 //! The revocation lists that members hand to each other. `node/revocations.rs` does the calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Credentials;
 use crate::tls::lists::{List, ListError};
 use crate::tls::material::FILE_MAX;
+use crate::tls::revocations::Revocations;
 use vipd_api::proto::{self, RevocationList, RevocationListRequest};
 use vipd_model::Name;
+
+/// How many of its own former digests a member remembers. A member that lags further behind costs one needless fetch.
+const FORMER_DIGESTS_MAX: usize = 64;
+
+/// The lists that this member announces and hands out.
+///
+/// They stay the same while this member fetches a series of new lists. Otherwise each step would look like news to the members
+/// that have everything, and take them out of service.
+#[derive(Debug)]
+pub(super) struct Offered {
+    digest: String,
+    lists: Vec<Arc<List>>,
+    file_digest: String,
+    /// The newest comes first.
+    former_digests: VecDeque<String>,
+}
+
+impl Offered {
+    pub(super) fn new(revocations: &Revocations) -> Self {
+        Self {
+            digest: revocations.digest(),
+            lists: revocations.offered().cloned().collect(),
+            file_digest: revocations.file_digest.clone(),
+            former_digests: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn advance(&mut self, next: Self) {
+        let before = std::mem::replace(self, next);
+        self.former_digests = before.former_digests;
+        if before.digest != self.digest {
+            self.former_digests.push_front(before.digest);
+            self.former_digests.truncate(FORMER_DIGESTS_MAX);
+        }
+    }
+
+    /// Returns true if `offer` is known to revoke nothing new. Revocations only add up, so that also holds for the lists that
+    /// this member had earlier.
+    fn covers(&self, Offer(digest): &Offer) -> bool {
+        *digest == self.digest || *digest == self.file_digest || self.former_digests.contains(digest)
+    }
+}
 
 /// The lists that another member has announced in its report, by their digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,14 +109,14 @@ impl Credentials {
 
     /// Identifies all lists that this member offers. Empty if there are none.
     pub fn lists_digest(&self) -> String {
-        self.ready().lists_digest.clone()
+        self.offered.lock().digest.clone()
     }
 
     pub fn answer(&self, request: &RevocationListRequest) -> RevocationList {
-        let ready = self.ready();
+        let offered = self.offered.lock();
         let mut answer = RevocationList::default();
         let mut bytes = 0;
-        for list in ready.material.revocations().offered().skip(request.first as usize) {
+        for list in offered.lists.iter().skip(request.first as usize) {
             bytes += list.der.len() as u64;
             if bytes > FILE_MAX {
                 answer.has_more = true;
@@ -94,7 +137,7 @@ impl Credentials {
 
     /// Returns `None` if nothing of `offer` is left to fetch.
     pub fn next_request(&self, member: &Name, offer: &Offer) -> Option<RevocationListRequest> {
-        if offer.0 == self.ready().lists_digest {
+        if self.offered.lock().covers(offer) {
             return None;
         }
         let first = self.fetched.lock().progress(member, offer).next?;
@@ -103,41 +146,56 @@ impl Credentials {
 
     /// Adds the lists with which `member` has answered [`Self::next_request`], if this member can verify them, and ends the
     /// connections that they revoke.
+    ///
+    /// The work that depends on all lists waits for the last response, or for one without news. So after news, the caller has to
+    /// ask for the next lists, or to call [`Self::abandon_fetch`].
     pub fn take_lists(&self, member: &Name, offer: &Offer, answer: RevocationList) -> Taken {
         let _changing = self.changing.lock();
         let mut progress = self.fetched.lock().progress(member, offer);
         let count = u32::try_from(answer.page.len()).ok().filter(|count| answer.has_more && *count > 0);
         progress.next = count.and_then(|count| progress.next?.checked_add(count));
 
+        let ready = self.ready();
+        let known = ready.material.revocations();
         let mut refused = None;
-        let mut lists = Vec::new();
+        let mut verified = Vec::new();
         for der in answer.page.into_iter().filter(|der| !der.is_empty()) {
-            match List::parse(der.into()) {
-                Ok(list) => lists.push(Arc::new(list)),
+            match known.parse(der.into()) {
+                Ok(list) if known.can_verify(&list) => verified.push(list),
+                Ok(list) if known.is_stricter(&list) => {
+                    progress.unverified = Some(list.issuer.clone());
+                    refused = Some(ListError::Unverified(list.issuer.clone()));
+                }
+                Ok(_) => {}
                 Err(why) => refused = Some(why),
             }
         }
-        let ready = self.ready();
-        let known = ready.material.revocations();
-        let (verified, unverified): (Vec<_>, Vec<_>) =
-            lists.into_iter().partition(|list| known.can_verify(list));
-        if let Some(list) = known.find_stricter(&unverified) {
-            progress.unverified = Some(list.issuer.clone());
-            refused = Some(ListError::Unverified(list.issuer.clone()));
-        }
-        let has_news = match self.add_lists(verified) {
-            Ok(has_news) => has_news,
-            Err(error) => {
-                tracing::error!(%error, "another member's revocation lists cannot be put into use");
-                return Taken { has_news: false, refused };
-            }
+        let Some(has_news) = logged(self.add_lists(verified)) else {
+            return Taken { has_news: false, refused };
         };
+        if !has_news || progress.next.is_none() {
+            logged(self.settle_lists());
+        }
         self.fetched.lock().0.insert(member.clone(), progress);
         Taken { has_news, refused }
+    }
+
+    /// Offers and saves the lists that have arrived from a member which has stopped responding.
+    pub fn abandon_fetch(&self) {
+        let _changing = self.changing.lock();
+        logged(self.settle_lists());
     }
 
     /// Returns the issuer of a list that `member` uses and this member cannot verify, so that it admits a revoked certificate.
     pub fn unverified_issuer(&self, member: &Name, report: &proto::Member) -> Option<String> {
         self.fetched.lock().progress(member, &Offer::in_report(report)?).unverified
     }
+}
+
+fn logged<T>(result: Result<T, rustls::Error>) -> Option<T> {
+    result
+        .inspect_err(
+            |error| tracing::error!(%error, "another member's revocation lists cannot be put into use"),
+        )
+        .ok()
 }

@@ -1,8 +1,10 @@
-//! The revocation lists in a member's data directory. `node/revocations.rs` does the writing.
+//! The revocation lists in a member's data directory. `node/revocations.rs` decides when they are saved.
+//!
+//! The file has the lists in PEM, after a line with their checksum. It is read and written one list at a time.
 
 use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read as _};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateRevocationListDer;
@@ -11,9 +13,10 @@ use tokio::sync::watch;
 
 use super::Credentials;
 use crate::tls::error::LoadError;
-use crate::tls::lists::List;
-use crate::tls::revocations::KEPT_MAX_MIB;
+use crate::tls::lists::{List, fingerprint};
+use crate::tls::revocations::{KEPT_MAX_MIB, Revocations};
 use crate::tls::shown::{DescribedList, describe_list};
+use vipd_config::file::{self, Version};
 
 /// The file with all lists.
 const HISTORY: &str = "revocation-history.pem";
@@ -27,46 +30,123 @@ const READ_MAX_BYTES: u64 = (4 * KEPT_MAX_MIB as u64) << 20;
 
 /// Describes the lists that vipd has kept in `data_dir`. A missing file or a damaged list is skipped, as when vipd starts.
 pub fn kept_lists(data_dir: &Path) -> Vec<DescribedList> {
-    read(data_dir, READ_MAX_BYTES).iter().flat_map(|list| describe_list(&list.der)).collect()
+    let mut described = Vec::new();
+    for file in [HISTORY, NEWEST].into_iter().flat_map(|name| File::open(data_dir.join(name))) {
+        let ders = CertificateRevocationListDer::pem_reader_iter(file.take(READ_MAX_BYTES)).flatten();
+        described.extend(ders.flat_map(List::parse).flat_map(|list| describe_list(&list.der)));
+    }
+    described
 }
 
-/// Returns the undamaged lists in the first `max_bytes` of each file.
-fn read(data_dir: &Path, max_bytes: u64) -> Vec<Arc<List>> {
+/// The first line of a file with these lists. Without it, a file that is cut between two lists would look sound.
+fn header<'a>(lists: impl IntoIterator<Item = &'a Arc<List>>) -> String {
+    format!("checksum {}\n", fingerprint(lists.into_iter().map(|list| list.fingerprint.as_bytes())))
+}
+
+/// Identifies the content of the history file, so that vipd need not read the file to tell whether it is up to date.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Saved {
+    header: String,
+    version: Option<Version>,
+}
+
+struct Contents {
+    /// The undamaged lists.
+    lists: Vec<Arc<List>>,
+    condition: Condition,
+}
+
+#[derive(PartialEq, Eq)]
+enum Condition {
+    /// The checksum matches.
+    Intact,
+    /// The file is from a release before 0.12, which writes no checksum, and shows no damage.
+    Plausible,
+    Damaged,
+}
+
+fn read(path: &Path, known: &Revocations) -> io::Result<Contents> {
+    let mut reader = BufReader::new(File::open(path)?);
+    let beginning = reader.fill_buf()?.to_vec();
     let mut lists = Vec::new();
-    for name in [HISTORY, NEWEST] {
-        let mut text = Vec::new();
-        // After an error, `text` has what could be read.
-        let _ = File::open(data_dir.join(name)).and_then(|file| file.take(max_bytes).read_to_end(&mut text));
-        let ders = CertificateRevocationListDer::pem_slice_iter(&text).flatten();
-        lists.extend(ders.flat_map(List::parse).map(Arc::new));
+    let mut blocks = 0;
+    for der in CertificateRevocationListDer::pem_reader_iter(reader) {
+        blocks += 1;
+        lists.extend(der.ok().and_then(|der| known.parse(der).ok()));
     }
-    lists
+    if lists.len() == blocks && beginning.starts_with(header(&lists).as_bytes()) {
+        return Ok(Contents { lists, condition: Condition::Intact });
+    }
+    // The damage may have changed a serial number, so such a list must not revoke anything.
+    lists.retain(|list| !known.has_false_signature(list));
+    let is_plausible = lists.len() == blocks && beginning.starts_with(b"-----BEGIN X509 CRL-----");
+    Ok(Contents { lists, condition: if is_plausible { Condition::Plausible } else { Condition::Damaged } })
 }
 
 impl Credentials {
-    /// Adds the lists that an earlier process has kept. A missing file or a damaged list adds nothing, and the other members
-    /// then provide the lists again. Fails if a list revokes this member's certificate.
-    pub(super) fn restore_lists(&self, data_dir: &Path) -> Result<(), LoadError> {
-        self.add_lists(read(data_dir, u64::MAX))?;
+    /// Adds the lists that an earlier process has kept. Damage prevents no start, because the other members provide the lists
+    /// again. Fails if a list revokes this member's certificate.
+    pub(super) fn restore_lists(&mut self, data_dir: &Path) -> Result<(), LoadError> {
+        let history = data_dir.join(HISTORY);
+        let damage = self.restore_from(&history)?;
+        let earlier_damage = self.restore_from(&data_dir.join(NEWEST))?;
+        // The history has all lists of the earlier file, which vipd never repairs.
+        self.damage = if history.exists() { damage } else { damage.or(earlier_damage) };
+        self.settle_lists()?;
         self.ready().material.refuse_own_revocation(&self.files)
     }
 
-    /// Returns the path and the content of the file that keeps the lists.
-    pub fn lists_to_keep(&self, data_dir: &Path) -> (PathBuf, String) {
-        (data_dir.join(HISTORY), self.ready().material.revocations().all().map(in_pem).collect())
+    /// Returns a warning if the file at `path` may have lost a list.
+    fn restore_from(&self, path: &Path) -> Result<Option<String>, LoadError> {
+        let version = Version::of(path);
+        let fault = match read(path, self.ready().material.revocations()) {
+            Ok(Contents { lists, condition }) => {
+                if condition == Condition::Intact {
+                    *self.saved.lock() = Some(Saved { header: header(&lists), version });
+                }
+                self.add_lists(lists)?;
+                if condition != Condition::Damaged {
+                    return Ok(None);
+                }
+                "is damaged".to_owned()
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => format!("cannot be read ({error})"),
+        };
+        Ok(Some(format!(
+            "{} {fault}, so this member may admit revoked certificates until it has fetched the lists from another member",
+            path.display()
+        )))
     }
 
-    /// Returns true if the lists take more than [`KEPT_MAX_MIB`].
+    /// Writes the lists to `data_dir`, unless they are there already.
+    pub fn save_lists(&self, data_dir: &Path) -> io::Result<()> {
+        let path = data_dir.join(HISTORY);
+        let lists: Vec<Arc<List>> = self.ready().material.revocations().all().cloned().collect();
+        let wanted = Saved { header: header(&lists), version: Version::of(&path) };
+        let mut saved = self.saved.lock();
+        if saved.as_ref() == Some(&wanted) || (lists.is_empty() && wanted.version.is_none()) {
+            return Ok(());
+        }
+        file::replace_with(&path, 0o600, None, |file| {
+            file.write_all(wanted.header.as_bytes())?;
+            lists.iter().try_for_each(|list| file.write_all(in_pem(list).as_bytes()))
+        })?;
+        *saved = Some(Saved { version: Version::of(&path), ..wanted });
+        Ok(())
+    }
+
+    /// Returns true if the lists take more than [`KEPT_WARNING_MIB`](crate::tls::KEPT_WARNING_MIB).
     pub fn keeps_too_many_lists(&self) -> bool {
-        self.ready().material.revocations().is_over_limit()
+        self.ready().material.revocations().is_near_limit()
     }
 
-    /// Returns a receiver that is notified after each reload and each new list.
+    /// Returns a receiver that is notified after each reload, and whenever there are new lists to save.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 }
 
-fn in_pem(list: &Arc<List>) -> String {
+fn in_pem(list: &List) -> String {
     pem::encode(&pem::Pem::new("X509 CRL", list.der.to_vec()))
 }

@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::first_checks::FIRST_CHECKS;
 use super::judge::{Assessment, combine, combine_spreads};
 use super::liveness::Liveness;
 use super::load::Load;
-use super::proxies::{FIRST_CHECKS, Reading};
+use super::proxies::Reading;
 use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
 use vipd_runtime::send_if_changed;
 

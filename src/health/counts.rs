@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use self::old_workers::OldWorkers;
 use self::totals::Totals;
-use super::stat::{Info, Proxy, Server};
+use super::servers::Servers;
+use super::stat::{Info, Proxy};
 use vipd_config::InForce;
 use vipd_model::{ServerCount, ServiceCounts};
 use vipd_runtime::background;
@@ -41,18 +42,17 @@ impl Sample {
     /// Takes the backends for whose names `is_shown` holds. `servers` is `None` if they were not read.
     pub(super) fn of(
         info: &Info<'_>,
-        proxies: &[Proxy<'_>],
-        servers: Option<&[Server<'_>]>,
+        proxies: &[Proxy],
+        servers: Option<&Servers>,
         is_shown: impl Fn(&str) -> bool,
     ) -> Self {
-        let totals = servers.map(totals::by_backend);
         let mut backends = BTreeMap::new();
-        for proxy in proxies.iter().filter(|proxy| !proxy.is_frontend && is_shown(proxy.name)) {
+        for proxy in proxies.iter().filter(|proxy| !proxy.is_frontend && is_shown(&proxy.name)) {
             let servers = ServerCount {
                 up: u32::try_from(proxy.servers_up).unwrap_or(u32::MAX),
-                total: totals.as_ref().map(|totals| totals.get(proxy.name).copied().unwrap_or(0)),
+                total: servers.map(|servers| servers.of(&proxy.name).unwrap_or_default().count),
             };
-            backends.insert(proxy.name.to_owned(), Backend { id: proxy.id, servers });
+            backends.insert(proxy.name.clone(), Backend { id: proxy.id, servers });
         }
         Self { pid: info.number("Pid"), connections: info.number("CurrConns"), backends }
     }

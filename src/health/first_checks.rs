@@ -3,12 +3,21 @@
 //! HAProxy shows a server as up until a check has failed. With a `server-state-file`, it also shows its predecessor's results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::stat::{Origin, Proxy, Server};
+use super::servers::Servers;
+use super::stat::{Info, Origin, Overview, Server};
 use vipd_model::TRACKING_DEPTH;
+
+/// How long a new HAProxy process may take to check its servers for the first time.
+pub(super) const FIRST_CHECKS: Duration = Duration::from_mins(2);
+
+pub(super) fn is_new(info: &Info<'_>) -> bool {
+    info.uptime() < FIRST_CHECKS.as_secs()
+}
 
 /// Why a backend counts as up. The variants are ordered from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,62 +31,160 @@ pub(super) enum Evidence {
     Checked,
 }
 
-/// Pairs each server with the one whose check decides its state: itself, or the last one that it tracks.
-fn with_checked<'s, 'a>(servers: &'s [Server<'a>]) -> impl Iterator<Item = (&'s Server<'a>, &'s Server<'a>)> {
-    let names: BTreeSet<_> = servers.iter().filter_map(|server| server.tracked).collect();
-    let all = servers.iter().map(|server| ((server.backend, server.name), server));
-    let tracked: BTreeMap<_, _> = all.filter(|(name, _)| names.contains(name)).collect();
-    servers.iter().map(move |server| {
-        let chain = std::iter::successors(Some(server), |server| tracked.get(&server.tracked?).copied());
-        (server, chain.take(1 + TRACKING_DEPTH).last().unwrap_or(server))
-    })
+/// The backends of which a new process knows too little.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// A server may still be waiting for its first check.
+    pub unchecked: BTreeSet<String>,
+    /// Every server is waiting for its address from DNS.
+    pub unresolved: BTreeSet<String>,
+    /// The best evidence for each backend that has a server up or unchecked.
+    pub evidence: BTreeMap<String, Evidence>,
 }
 
-/// Returns the backends that may still be waiting for the first check of a server. `servers` is `None` if they were not read.
-pub(super) fn unchecked<'a>(proxies: &[Proxy<'a>], servers: Option<&[Server<'a>]>) -> BTreeSet<&'a str> {
-    match servers {
-        Some(servers) => with_checked(servers)
-            .filter(|(_, checked)| checked.is_unchecked)
-            .map(|(server, _)| server.backend)
-            .collect(),
-        None => proxies.iter().filter(|proxy| proxy.has_servers).map(|proxy| proxy.name).collect(),
+impl Pending {
+    /// `servers` is `None` if they are not known.
+    pub(super) fn of(overview: &Overview, servers: Option<&Servers>) -> Self {
+        let mut pending = Self::default();
+        if !is_new(&overview.info()) {
+            return pending;
+        }
+        for backend in overview.backends() {
+            let summary = servers.and_then(|servers| servers.of(&backend.name));
+            let mut progress = summary.unwrap_or_default().first_checks;
+            if servers.map_or(backend.has_servers, |servers| servers.has_come_up(backend)) {
+                // No row shows why the backend is up. If it had no server with an address before, its servers are new.
+                let is_unchecked = summary.is_none_or(|summary| summary.count == 0);
+                progress.add(Progress { is_unchecked, evidence: Some(Evidence::None) });
+            }
+            if progress.is_unchecked {
+                pending.unchecked.insert(backend.name.clone());
+            }
+            if summary.is_some_and(|summary| summary.count == 0) {
+                pending.unresolved.insert(backend.name.clone());
+            }
+            pending.evidence.extend(progress.evidence.map(|evidence| (backend.name.clone(), evidence)));
+        }
+        pending
     }
 }
 
-/// Returns the backends in which every server is waiting for its address from DNS.
-pub(super) fn unresolved<'a>(servers: &[Server<'a>]) -> BTreeSet<&'a str> {
-    let (without, with): (Vec<_>, Vec<_>) = servers.iter().partition(|server| server.is_unresolved);
-    let resolved: BTreeSet<&str> = with.iter().map(|server| server.backend).collect();
-    without.iter().map(|server| server.backend).filter(|backend| !resolved.contains(backend)).collect()
+/// How far the first checks of some servers have come.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// One of them is waiting for its first check.
+    is_unchecked: bool,
+    /// The best evidence among those that are up or unchecked.
+    evidence: Option<Evidence>,
 }
 
-/// Returns the best evidence for each backend that has a server up or unchecked, in a process that has run for `uptime` seconds.
-pub(super) fn evidence<'a>(
-    proxies: &[Proxy<'a>],
-    servers: Option<&[Server<'a>]>,
+impl Progress {
+    pub(super) fn add(&mut self, other: Self) {
+        self.is_unchecked |= other.is_unchecked;
+        self.evidence = self.evidence.max(other.evidence);
+    }
+}
+
+/// Judges the checks in one table of servers, row by row.
+///
+/// A server can take its state from the check of any other (`track`), whose row may be earlier or later. So 16 bytes of each row are
+/// kept until the table ends.
+pub(super) struct Checks {
     uptime: u64,
-) -> BTreeMap<&'a str, Evidence> {
-    let Some(servers) = servers else {
-        return unchecked(proxies, None).into_iter().map(|backend| (backend, Evidence::None)).collect();
-    };
-    let http: BTreeSet<_> = proxies.iter().filter(|proxy| proxy.is_http).map(|proxy| proxy.name).collect();
-    let mut best = BTreeMap::new();
-    for (server, checked) in with_checked(servers).filter(|(server, _)| server.is_up || server.is_unchecked) {
+    http_backends: BTreeSet<String>,
+    hasher: RandomState,
+    all: Vec<(ServerId, Check)>,
+    trackers: Vec<Tracker>,
+}
+
+/// A hash of the names of a backend and of its server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ServerId(u64);
+
+/// What a server's row says about its own check.
+#[derive(Clone, Copy)]
+struct Check {
+    is_unchecked: bool,
+    evidence: Evidence,
+}
+
+/// What a server's row says about its state, whichever check decides that.
+#[derive(Clone, Copy)]
+struct State {
+    may_be_up: bool,
+    is_falling: bool,
+}
+
+struct Tracker {
+    /// The caller's number for the server's backend.
+    backend: usize,
+    id: ServerId,
+    tracked: ServerId,
+    state: State,
+    own_check: Check,
+}
+
+impl State {
+    fn progress(self, check: Check) -> Progress {
+        let evidence = if self.is_falling { Evidence::None } else { check.evidence };
+        Progress { is_unchecked: check.is_unchecked, evidence: self.may_be_up.then_some(evidence) }
+    }
+}
+
+impl Checks {
+    /// Returns `None` if the process has had the time for its first checks.
+    pub(super) fn of_new_process(overview: &Overview) -> Option<Self> {
+        let http = overview.proxies.iter().filter(|proxy| proxy.is_http);
+        is_new(&overview.info()).then(|| Self {
+            uptime: overview.info().uptime(),
+            http_backends: http.map(|proxy| proxy.name.clone()).collect(),
+            hasher: RandomState::new(),
+            all: Vec::new(),
+            trackers: Vec::new(),
+        })
+    }
+
+    /// Returns the progress of `server`. That of a server that tracks another comes from [`Self::into_trackers`] instead.
+    pub(super) fn note(&mut self, backend: usize, server: &Server<'_>) -> Progress {
+        let id = self.id((server.backend, server.name));
+        let own_check = Check { is_unchecked: server.is_unchecked, evidence: self.evidence(server) };
+        let state = State { may_be_up: server.is_up || server.is_unchecked, is_falling: server.is_falling };
+        self.all.push((id, own_check));
+        let Some(tracked) = server.tracked else { return state.progress(own_check) };
+        self.trackers.push(Tracker { backend, id, tracked: self.id(tracked), state, own_check });
+        Progress::default()
+    }
+
+    /// Returns the backend and the progress of each server that tracks another. The last server of a chain decides.
+    pub(super) fn into_trackers(self) -> impl Iterator<Item = (usize, Progress)> {
+        let tracked: BTreeSet<ServerId> = self.trackers.iter().map(|tracker| tracker.tracked).collect();
+        let checks: BTreeMap<_, _> = self.all.into_iter().filter(|(id, _)| tracked.contains(id)).collect();
+        let links = self.trackers.iter().filter(|tracker| tracked.contains(&tracker.id));
+        let next: BTreeMap<_, _> = links.map(|tracker| (tracker.id, tracker.tracked)).collect();
+        self.trackers.into_iter().map(move |tracker| {
+            let chain = std::iter::successors(Some(tracker.tracked), |id| next.get(id).copied());
+            let check = chain.take(TRACKING_DEPTH).map_while(|id| checks.get(&id).copied()).last();
+            (tracker.backend, tracker.state.progress(check.unwrap_or(tracker.own_check)))
+        })
+    }
+
+    fn id(&self, backend_and_name: (&str, &str)) -> ServerId {
+        ServerId(self.hasher.hash_one(backend_and_name))
+    }
+
+    fn evidence(&self, server: &Server<'_>) -> Evidence {
         // The extra second covers HAProxy's rounding.
-        let is_older_than_process = checked.unchanged_for > uptime.saturating_add(1);
-        let evidence = match checked.result {
-            _ if server.is_falling || checked.is_unchecked => Evidence::None,
+        let is_older_than_process = server.unchanged_for > self.uptime.saturating_add(1);
+        match server.result {
+            _ if server.is_unchecked => Evidence::None,
             Origin::ThisProcess => Evidence::Checked,
             _ if !is_older_than_process => Evidence::Checked,
             // Outside of HTTP, there is a check of a protocol that leaves no trace: `spop-check`.
-            Origin::StateFile if http.contains(checked.backend) => Evidence::Restored,
-            _ if checked.is_being_checked => Evidence::Restored,
+            Origin::StateFile if self.http_backends.contains(server.backend) => Evidence::Restored,
+            _ if server.is_being_checked => Evidence::Restored,
             Origin::StateFile | Origin::Unknown => Evidence::RestoredAndIdle,
-        };
-        let known = best.entry(server.backend).or_insert(evidence);
-        *known = evidence.max(*known);
+        }
     }
-    best
 }
 
 /// Remembers when a new process was last seen without a running check, for each backend with a restored state.
@@ -89,21 +196,21 @@ pub(super) struct Restored {
 }
 
 impl Restored {
-    /// Returns [`vipd_model::Backends::restored`].
+    /// Returns [`vipd_model::Backends::restored`]. `seen_at` is when the servers had the `watched` evidence.
     pub(super) fn on_reading(
         &mut self,
-        now: Instant,
+        seen_at: Instant,
         pid: u64,
         watched: &[(&str, Evidence)],
     ) -> BTreeMap<String, Option<Duration>> {
         if self.process.is_none_or(|(known, _)| known != pid) {
-            *self = Self { process: Some((pid, now)), ..Self::default() };
+            *self = Self { process: Some((pid, seen_at)), ..Self::default() };
         }
         let before = std::mem::take(&mut self.idle_at);
         for (name, evidence) in watched {
             let idle_at = match evidence {
                 Evidence::Restored => before.get(*name).copied().flatten(),
-                Evidence::RestoredAndIdle => self.process.map(|(_, first_seen)| now - first_seen),
+                Evidence::RestoredAndIdle => self.process.map(|(_, first_seen)| seen_at - first_seen),
                 Evidence::None | Evidence::Checked => continue,
             };
             self.idle_at.insert((*name).to_owned(), idle_at);

@@ -11,7 +11,7 @@
 //!   RuntimeSocket --Probe--> Judge --Assessment--+
 //!   HttpCheck ------Probe--> Judge --Assessment--+--> Board --> watch<Checkup> --> driver
 //!   TcpCheck -------Probe--> Judge --Assessment--+
-//!   proxies::Reader ---+----------------Reading--+
+//!   Poller --> Reader -+----------------Reading--+
 //!                      '--Sample--> counts --> watch<ServiceCounts> --> reports
 //! ```
 //!
@@ -30,22 +30,23 @@ mod http;
 mod judge;
 mod liveness;
 mod load;
+mod poll;
 mod proxies;
 mod query;
+mod servers;
 mod socket;
 mod stat;
 mod tcp;
 mod traffic;
+mod worker;
 
 #[cfg(debug_assertions)]
 pub use socket::fuzz;
 
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -57,6 +58,7 @@ pub use self::http::{Target, UrlError};
 use self::judge::{Assessment, Judge, Probe};
 use self::liveness::Liveness;
 use self::load::Load;
+use self::poll::Poller;
 use self::proxies::Reader;
 pub use self::proxies::propose_backends;
 pub use self::query::{UnknownStart, start_time};
@@ -101,9 +103,9 @@ fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> 
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
         let meter = Meter::new(config.http.as_ref().map(|_| config.interval));
-        let reader = Reader::new(config.required_backends.clone(), meter);
+        let poller = Poller::new(path.clone(), Reader::new(config.required_backends.clone(), meter));
         let is_due = Arc::clone(&reading_due);
-        board.run_while_read(read_proxies(path.clone(), reader, board.clone(), is_due, samples));
+        board.run_while_read(read_proxies(poller, board.clone(), is_due, samples));
     }
     for (place, check) in checks.into_iter().enumerate() {
         let runner = Runner {
@@ -302,21 +304,19 @@ impl Runner {
 }
 
 async fn read_proxies(
-    path: PathBuf,
-    reader: Reader,
+    mut poller: Poller,
     board: Board,
     is_due: Arc<Notify>,
     samples: watch::Sender<Option<Sample>>,
 ) {
-    let reader = Arc::new(Mutex::new(reader));
     loop {
         let started = Instant::now();
-        let mut attempt = proxies::read(&reader, &path, |load| board.show_load(load)).await;
+        let mut attempt = poller.read(|load| board.show_load(load)).await;
         let sample = attempt.reading.as_mut().map(|reading| std::mem::take(&mut reading.sample));
         samples.send_replace(sample.map(|sample| sample.without_connections(board.own_connections())));
         board.show_reading(attempt.reading, attempt.is_too_large);
         if !board.knows_proxies() {
-            reader.lock().on_haproxy_lost();
+            poller.on_haproxy_lost();
         }
         sleep(READING_GAP).await;
         tokio::select! {

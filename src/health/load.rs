@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::stat::{Info, Proxy, Server, Usage, shown};
+use super::servers::Servers;
+use super::stat::{Info, Proxy, Usage};
 use vipd_model::NoSlot;
 
 /// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
@@ -28,7 +29,7 @@ pub(super) enum Load {
 }
 
 /// Describes the first limit that is reached.
-pub(super) fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
+pub(super) fn load(info: &Info<'_>, proxies: &[Proxy]) -> Option<Load> {
     let full = global(info, &GLOBAL_LIMITS, REACHED_PERCENT)
         .or_else(|| frontend(proxies, |proxy| proxy.sessions, "maxconn"));
     full.map(Load::Full).or_else(|| throttle(info, proxies).map(Load::Throttled))
@@ -36,15 +37,12 @@ pub(super) fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
 
 /// Describes the first rate limit or queue that delays clients. A single server's queue is no [`Load`], because it does not
 /// excuse a health check that times out.
-pub(super) fn delay(info: &Info<'_>, proxies: &[Proxy<'_>], servers: &[Server<'_>]) -> Option<String> {
-    throttle(info, proxies).or_else(|| {
-        let server = servers.iter().find(|server| server.has_queue)?;
-        let (name, backend) = (shown(server.name), shown(server.backend));
-        Some(format!("server {name} of backend {backend} has reached its maxconn"))
-    })
+pub(super) fn delay(info: &Info<'_>, proxies: &[Proxy], servers: Option<&Servers>) -> Option<String> {
+    throttle(info, proxies)
+        .or_else(|| Some(format!("{} has reached its maxconn", servers?.first_queue.as_ref()?)))
 }
 
-fn throttle(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<String> {
+fn throttle(info: &Info<'_>, proxies: &[Proxy]) -> Option<String> {
     let queue = || {
         let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
         Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
@@ -54,16 +52,16 @@ fn throttle(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<String> {
         .or_else(queue)
 }
 
-fn frontend(proxies: &[Proxy<'_>], usage: fn(&Proxy<'_>) -> Usage, setting: &str) -> Option<String> {
+fn frontend(proxies: &[Proxy], usage: fn(&Proxy) -> Usage, setting: &str) -> Option<String> {
     let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
     let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
     Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
 }
 
 /// The limits on connections that are used up completely.
-pub(super) fn used_up(info: &Info<'_>, proxies: &[Proxy<'_>]) -> BTreeSet<NoSlot> {
+pub(super) fn used_up(info: &Info<'_>, proxies: &[Proxy]) -> BTreeSet<NoSlot> {
     let full = proxies.iter().filter(|proxy| proxy.is_frontend && proxy.sessions.reached(100).is_some());
-    let frontends = full.map(|proxy| NoSlot::Frontend(proxy.name.to_owned()));
+    let frontends = full.map(|proxy| NoSlot::Frontend(proxy.name.clone()));
     frontends.chain(global(info, &GLOBAL_LIMITS, 100).map(|_| NoSlot::Anywhere)).collect()
 }
 

@@ -3,33 +3,155 @@
 /// The maximum length of a proxy's name in a reason.
 const NAME_MAX: usize = 48;
 
-/// Splits the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
-/// truncated response could be missing some proxies.
-pub(super) fn split(answer: &str) -> Option<(Info<'_>, Vec<Proxy<'_>>)> {
-    let (info, rest) = answer.split_once("\n\n")?;
-    let (table, _) = rest.split_once("\n\n")?;
-    Some((Info(info), rows(table, Proxy::COLUMNS)?.filter_map(Proxy::of_row).collect()))
+/// Takes a response line by line.
+pub(super) trait Parser {
+    type Output: Send + 'static;
+
+    fn on_line(&mut self, line: &str);
+
+    /// Returns `None` unless the response has ended with an empty line, because a truncated one could be missing some rows.
+    fn finish(self) -> Option<Self::Output>;
 }
 
-/// Returns `None` unless the response ends with an empty line.
-pub(super) fn servers(answer: &str) -> Option<Vec<Server<'_>>> {
-    let (table, _) = answer.split_once("\n\n")?;
-    Some(rows(table, Server::COLUMNS)?.map(Server::of_row).collect())
+/// Passes each complete line of a response to `parser`. A chunk may end anywhere.
+pub(super) fn parse<P: Parser>(
+    chunks: impl IntoIterator<Item: AsRef<[u8]>>,
+    mut parser: P,
+) -> Option<P::Output> {
+    let mut pending = Vec::new();
+    for chunk in chunks {
+        let chunk = chunk.as_ref();
+        let (lines, rest) =
+            chunk.split_at(chunk.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+        if !lines.is_empty() {
+            pending.extend_from_slice(lines);
+            String::from_utf8_lossy(&pending).lines().for_each(|line| parser.on_line(line));
+            pending.clear();
+        }
+        pending.extend_from_slice(rest);
+    }
+    parser.finish()
 }
 
-/// Returns the cells of the named columns. Splitting at commas is safe, because only a server's `last_chk` may have a comma,
-/// and vipd reads no later column of a server. The cells of a column that HAProxy lacks are empty.
-fn rows<'a, const N: usize>(table: &'a str, names: [&str; N]) -> Option<impl Iterator<Item = [&'a str; N]>> {
-    let mut lines = table.lines();
-    let header = lines.next()?.strip_prefix("# ")?;
-    let place = |name| header.split(',').position(|column| column == name);
-    place("pxname").and(place("svname")).and(place("status"))?;
-    let places = names.map(place);
-    let width = places.iter().flatten().max()? + 1;
-    Some(lines.map(move |line| {
-        let cells: Vec<&str> = line.split(',').take(width).collect();
-        places.map(|place| place.and_then(|place| cells.get(place)).copied().unwrap_or_default())
-    }))
+/// Collects the response to `show info`.
+#[derive(Default)]
+pub(super) struct InfoParser {
+    text: String,
+    is_complete: bool,
+}
+
+impl Parser for InfoParser {
+    type Output = String;
+
+    fn on_line(&mut self, line: &str) {
+        self.is_complete |= line.is_empty();
+        if !self.is_complete {
+            self.text.extend([line, "\n"]);
+        }
+    }
+
+    fn finish(self) -> Option<String> {
+        self.is_complete.then_some(self.text)
+    }
+}
+
+/// What a running process says about itself, its frontends and its backends.
+#[derive(Clone)]
+pub(super) struct Overview {
+    pub info: String,
+    pub proxies: Vec<Proxy>,
+}
+
+impl Overview {
+    /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
+    /// not servers (management guide, section 9.3).
+    pub(super) const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
+
+    pub(super) fn info(&self) -> Info<'_> {
+        Info(&self.info)
+    }
+
+    pub(super) fn backends(&self) -> impl Iterator<Item = &Proxy> {
+        self.proxies.iter().filter(|proxy| !proxy.is_frontend)
+    }
+}
+
+/// Parses the responses to `show info` and `show stat`. A process that is stopping has no overview.
+pub(super) struct OverviewParser {
+    info: InfoParser,
+    table: CsvTable<{ Proxy::COLUMNS.len() }>,
+    proxies: Vec<Proxy>,
+}
+
+impl Default for OverviewParser {
+    fn default() -> Self {
+        Self { info: InfoParser::default(), table: CsvTable::new(Proxy::COLUMNS), proxies: Vec::new() }
+    }
+}
+
+impl Parser for OverviewParser {
+    type Output = Overview;
+
+    fn on_line(&mut self, line: &str) {
+        if self.info.is_complete {
+            self.proxies.extend(self.table.row(line).and_then(Proxy::of_row));
+        } else {
+            self.info.on_line(line);
+        }
+    }
+
+    fn finish(self) -> Option<Overview> {
+        let overview = Overview { info: self.info.finish()?, proxies: self.proxies };
+        (self.table.is_complete() && overview.info().number("Stopping") == 0).then_some(overview)
+    }
+}
+
+/// Picks `N` columns from the lines of a response to `show stat`.
+pub(super) enum CsvTable<const N: usize> {
+    /// The next line is the header, and these are the names of the columns.
+    Header([&'static str; N]),
+    /// The columns are among the first `width` of a row.
+    Rows {
+        places: [Option<usize>; N],
+        width: usize,
+    },
+    Complete,
+    Invalid,
+}
+
+impl<const N: usize> CsvTable<N> {
+    pub(super) fn new(columns: [&'static str; N]) -> Self {
+        Self::Header(columns)
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        matches!(self, Self::Complete)
+    }
+
+    /// Takes the next line, and returns its cells if it is a row. Splitting at commas is safe, because only a server's `last_chk`
+    /// may have a comma, and vipd reads no later column of a server. The cells of a column that HAProxy lacks are empty.
+    pub(super) fn row<'a>(&mut self, line: &'a str) -> Option<[&'a str; N]> {
+        match self {
+            Self::Header(columns) => *self = Self::after_header(line, *columns).unwrap_or(Self::Invalid),
+            Self::Rows { .. } if line.is_empty() => *self = Self::Complete,
+            Self::Rows { places, width } => {
+                let cells: Vec<&str> = line.split(',').take(*width).collect();
+                return Some(
+                    places.map(|place| place.and_then(|place| cells.get(place)).copied().unwrap_or_default()),
+                );
+            }
+            Self::Complete | Self::Invalid => {}
+        }
+        None
+    }
+
+    fn after_header(line: &str, columns: [&str; N]) -> Option<Self> {
+        let header = line.strip_prefix("# ")?;
+        let place = |name| header.split(',').position(|column| column == name);
+        place("pxname").and(place("svname")).and(place("status"))?;
+        let places = columns.map(place);
+        Some(Self::Rows { places, width: places.iter().flatten().max()? + 1 })
+    }
 }
 
 fn number(cell: &str) -> u64 {
@@ -48,6 +170,11 @@ impl Info<'_> {
     /// design.
     pub(super) fn process(&self) -> Option<u32> {
         u32::try_from(self.number("Pid")).ok().filter(|pid| *pid > 0 && self.number("Nbproc") <= 1)
+    }
+
+    /// The seconds for which the process has run.
+    pub(super) fn uptime(&self) -> u64 {
+        self.number("Uptime_sec")
     }
 
     /// Returns the value of the field `name`, or 0 if this version of HAProxy does not report it.
@@ -76,8 +203,9 @@ impl Usage {
 }
 
 /// A frontend or a backend. A `listen` section appears as both a frontend and a backend.
-pub(super) struct Proxy<'a> {
-    pub name: &'a str,
+#[derive(Clone)]
+pub(super) struct Proxy {
+    pub name: String,
     /// The number by which `show stat` selects this proxy.
     pub id: u64,
     pub is_frontend: bool,
@@ -100,7 +228,7 @@ pub(super) struct Proxy<'a> {
     pub counts: Counts,
 }
 
-impl<'a> Proxy<'a> {
+impl Proxy {
     #[rustfmt::skip]
     pub(super) const COLUMNS: [&'static str; 29] = [
         "pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck",
@@ -109,13 +237,13 @@ impl<'a> Proxy<'a> {
         "qtime", "mode", "iid",
     ];
 
-    fn of_row([name, kind, status, numbers @ .., queue_time, mode, id]: [&'a str; 29]) -> Option<Self> {
+    fn of_row([name, kind, status, numbers @ .., queue_time, mode, id]: [&str; 29]) -> Option<Self> {
         let [sessions, sessions_limit, rate, rate_limit, queued, active, backups, counts @ ..] =
             numbers.map(number);
         let without_mark = status.strip_suffix(" (UNPUB)");
         let is_down = matches!(without_mark.unwrap_or(status), "DOWN" | "STOP" | "PAUSED");
-        matches!(kind, "FRONTEND" | "BACKEND").then_some(Self {
-            name,
+        matches!(kind, "FRONTEND" | "BACKEND").then(|| Self {
+            name: name.to_owned(),
             id: number(id),
             is_frontend: kind == "FRONTEND",
             is_down,
@@ -136,8 +264,13 @@ impl<'a> Proxy<'a> {
         !self.is_down && !self.is_unpublished
     }
 
+    /// Returns true if the proxy is a backend with a server that is up, and whose weight is not 0.
+    pub(super) fn has_usable_server(&self) -> bool {
+        self.has_servers && !self.is_down
+    }
+
     pub(super) fn shown_name(&self) -> String {
-        shown(self.name)
+        shown(&self.name)
     }
 }
 
@@ -265,7 +398,7 @@ impl<'a> Server<'a> {
         "check_code", "check_duration", "last_chk", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
 
-    fn of_row([backend, status, backup, check, name, tracked, cells @ ..]: [&'a str; 14]) -> Self {
+    pub(super) fn of_row([backend, status, backup, check, name, tracked, cells @ ..]: [&'a str; 14]) -> Self {
         let [queued, last_change, code, duration, description, successes @ ..] = cells;
         // The asterisk marks a check that is running.
         let result = check.trim_start_matches("* ");

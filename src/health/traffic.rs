@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::stat::{Counts, Proxy, Server, sum};
+use super::servers::Servers;
+use super::stat::{Counts, Proxy, sum};
 use vipd_model::Traffic;
 
 /// The maximum number of frontends whose traffic is passed on, because each health check copies it.
@@ -48,7 +49,7 @@ struct Sample {
     pid: u64,
     frontends: BTreeMap<String, Counts>,
     backends: BTreeMap<String, Counts>,
-    /// The sum of [`Server::successes`] for each backend. Empty if the servers were not read.
+    /// The successes of each backend's servers. Empty if the servers were not read.
     begun: BTreeMap<String, u64>,
 }
 
@@ -73,14 +74,12 @@ impl Meter {
         self.wants_servers_until.is_some_and(|until| now < until)
     }
 
-    /// Adds a reading, and returns the traffic of each frontend that has had any.
-    pub(super) fn add(
-        &mut self,
-        now: Instant,
-        pid: u64,
-        proxies: &[Proxy<'_>],
-        servers: &[Server<'_>],
-    ) -> BTreeMap<String, Traffic> {
+    /// Returns the traffic of each frontend that has had any.
+    pub(super) fn traffic(&self) -> BTreeMap<String, Traffic> {
+        self.frontends.iter().map(|(name, frontend)| (name.clone(), frontend.total)).collect()
+    }
+
+    pub(super) fn add(&mut self, now: Instant, pid: u64, proxies: &[Proxy], servers: Option<&Servers>) {
         let sample = Sample::new(now, pid, proxies, servers);
         self.frontends.retain(|name, _| sample.frontends.contains_key(name));
         // A new process counts from zero, or from the values in a `stats-file`.
@@ -102,17 +101,16 @@ impl Meter {
             }
         }
         self.previous = Some(sample);
-        self.frontends.iter().map(|(name, frontend)| (name.clone(), frontend.total)).collect()
     }
 
     /// Finds the frontend that answers vipd's own checks, and how many there can have been. That is the frontend whose count of
     /// its own answers is nearest to the rate of the checks.
-    fn own_checks<'a>(&self, before: &Sample, now: Instant, proxies: &[Proxy<'a>]) -> Option<(&'a str, u64)> {
+    fn own_checks<'a>(&self, before: &Sample, now: Instant, proxies: &'a [Proxy]) -> Option<(&'a str, u64)> {
         let checks = (now - before.at).as_millis().checked_div(self.check_interval?.as_millis())?;
         let checks = u64::try_from(checks).ok()?;
         let frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
         let intercepted =
-            frontends.filter_map(|proxy| Some((proxy.name, before.growth_of(proxy)?.intercepted)));
+            frontends.filter_map(|proxy| Some((proxy.name.as_str(), before.growth_of(proxy)?.intercepted)));
         let candidates = intercepted.filter(|(_, count)| *count > 0 && *count >= checks / 2);
         let (name, _) = candidates.min_by_key(|(_, count)| count.abs_diff(checks))?;
         Some((name, checks + 1))
@@ -133,13 +131,13 @@ impl Meter {
     }
 
     /// Returns true if the frontend's unfinished requests are piling up.
-    fn add_growth(&mut self, proxy: &Proxy<'_>, growth: Counts, corrections: Corrections) -> bool {
+    fn add_growth(&mut self, proxy: &Proxy, growth: Counts, corrections: Corrections) -> bool {
         let traffic = if proxy.is_http { http_traffic(growth, corrections) } else { tcp_traffic(growth) };
-        let is_new = !self.frontends.contains_key(proxy.name);
+        let is_new = !self.frontends.contains_key(&proxy.name);
         if is_new && (traffic.is_none() || self.frontends.len() >= FRONTENDS_MAX) {
             return false;
         }
-        let frontend = self.frontends.entry(proxy.name.to_owned()).or_default();
+        let frontend = self.frontends.entry(proxy.name.clone()).or_default();
         frontend.total = traffic.plus(frontend.total);
         if growth.http_requests == 0 {
             return false;
@@ -151,22 +149,19 @@ impl Meter {
 }
 
 impl Sample {
-    fn new(at: Instant, pid: u64, proxies: &[Proxy<'_>], servers: &[Server<'_>]) -> Self {
+    fn new(at: Instant, pid: u64, proxies: &[Proxy], servers: Option<&Servers>) -> Self {
         let counts = |is_frontend: bool| {
             let rows = proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend);
-            rows.map(|proxy| (proxy.name.to_owned(), proxy.counts)).collect()
+            rows.map(|proxy| (proxy.name.clone(), proxy.counts)).collect()
         };
-        let of_backend = |servers: &[Server<'_>]| {
-            Some((servers.first()?.backend.to_owned(), sum(servers.iter().map(|server| server.successes))))
-        };
-        let begun =
-            servers.chunk_by(|one, next| one.backend == next.backend).filter_map(of_backend).collect();
+        let summaries = servers.into_iter().flat_map(Servers::by_backend);
+        let begun = summaries.map(|(name, summary)| (name.to_owned(), summary.successes)).collect();
         Self { at, pid, frontends: counts(true), backends: counts(false), begun }
     }
 
-    fn growth_of(&self, proxy: &Proxy<'_>) -> Option<Counts> {
+    fn growth_of(&self, proxy: &Proxy) -> Option<Counts> {
         let rows = if proxy.is_frontend { &self.frontends } else { &self.backends };
-        Some(proxy.counts.since(*rows.get(proxy.name)?))
+        Some(proxy.counts.since(*rows.get(&proxy.name)?))
     }
 }
 
@@ -195,7 +190,7 @@ fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
 
 /// Returns how many of a backend's requests have been answered, and how many have failed. The others have not ended, or their
 /// clients have given up.
-pub(super) fn outcomes(backend: &Proxy<'_>) -> (u64, u64) {
+pub(super) fn outcomes(backend: &Proxy) -> (u64, u64) {
     let counts = backend.counts;
     if backend.is_http {
         (sum([counts.successes, counts.client_errors.saturating_sub(counts.aborts)]), counts.server_errors)
@@ -217,7 +212,7 @@ fn tcp_traffic(growth: Counts) -> Traffic {
 }
 
 /// The clients that a `listen` section has certainly passed to other backends than its own.
-pub(super) fn handed_over(frontend: &Proxy<'_>, backend: &Proxy<'_>, proxies: &[Proxy<'_>]) -> u64 {
+pub(super) fn handed_over(frontend: &Proxy, backend: &Proxy, proxies: &[Proxy]) -> u64 {
     let Counts { sessions, http_requests, invalid, denied_requests, intercepted, .. } = frontend.counts;
     let arrived = if frontend.is_http { http_requests } else { sessions };
     let open_elsewhere = |is_frontend: bool| {

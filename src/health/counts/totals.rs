@@ -5,7 +5,7 @@
 //! a command on the runtime socket changes it. So a backend is counted again only while its total differs from the servers
 //! that are up, and less and less often.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use super::Sample;
 use crate::query;
-use crate::stat::{self, Server};
+use crate::stat::{CsvTable, Parser, Server};
+use crate::worker::Worker;
 use vipd_model::ServerCount;
 
 /// The pause between two counts doubles from the first of these to the second. It starts over once no count has been needed for
@@ -28,15 +29,6 @@ pub(super) struct Totals {
     pause: Option<(Instant, Duration)>,
 }
 
-/// Counts the servers of each backend. The slots of a `server-template` for which DNS has no address are no servers.
-pub(super) fn by_backend<'a>(servers: &[Server<'a>]) -> BTreeMap<&'a str, u32> {
-    let mut totals = BTreeMap::new();
-    for server in servers {
-        *totals.entry(server.backend).or_default() += u32::from(!server.is_unresolved);
-    }
-    totals
-}
-
 impl Totals {
     /// Takes the totals that `sample` has, and asks HAProxy for those that are in doubt.
     pub(super) async fn update(&mut self, socket: &Path, sample: &Sample) {
@@ -45,11 +37,10 @@ impl Totals {
             return;
         }
         let commands: Vec<String> = due.iter().map(|(_, id)| format!("show stat {id} 4 -1")).collect();
-        let Ok(answer) = query::ask(socket, format!("{}\n", commands.join("; ")).as_bytes()).await else {
-            return;
-        };
-        let counted = query::parse(answer.len(), move || Some(read(&String::from_utf8_lossy(&answer), due)));
-        self.known.extend(counted.await.unwrap_or_default());
+        let commands = format!("{}\n", commands.join("; "));
+        let counted =
+            query::ask(socket, commands.as_bytes(), &Worker::default(), || TotalsParser::new(due)).await;
+        self.known.extend(counted.parsed.unwrap_or_default());
     }
 
     /// Returns the name and the id of each backend that has to be counted now.
@@ -87,13 +78,43 @@ impl Totals {
     }
 }
 
-/// `answer` has one table for each of the `asked` backends. A table that is cut off counts for nothing.
-fn read(answer: &str, asked: Vec<(String, u64)>) -> Vec<(String, u32)> {
-    let count = |((name, _), table): ((String, u64), &str)| {
-        let total = by_backend(&stat::servers(table)?).get(name.as_str()).copied().unwrap_or(0);
-        Some((name, total))
-    };
-    asked.into_iter().zip(answer.split_inclusive("\n\n")).filter_map(count).collect()
+/// Parses one table for each of the backends that were asked for. A table that is cut off counts for nothing.
+struct TotalsParser {
+    /// The backends whose tables have not ended yet.
+    asked: VecDeque<String>,
+    table: CsvTable<{ Server::COLUMNS.len() }>,
+    count: u32,
+    totals: Vec<(String, u32)>,
+}
+
+impl TotalsParser {
+    fn new(asked: Vec<(String, u64)>) -> Self {
+        let asked = asked.into_iter().map(|(name, _)| name).collect();
+        Self { asked, table: CsvTable::new(Server::COLUMNS), count: 0, totals: Vec::new() }
+    }
+}
+
+impl Parser for TotalsParser {
+    type Output = Vec<(String, u32)>;
+
+    fn on_line(&mut self, line: &str) {
+        if let Some(server) = self.table.row(line).map(Server::of_row) {
+            // After a reload, the number of a backend may select another one.
+            let is_asked = self.asked.front().is_some_and(|name| name == server.backend);
+            self.count += u32::from(is_asked && !server.is_unresolved);
+        } else if line.is_empty() {
+            if let Some(name) = self.asked.pop_front()
+                && self.table.is_complete()
+            {
+                self.totals.push((name, self.count));
+            }
+            (self.table, self.count) = (CsvTable::new(Server::COLUMNS), 0);
+        }
+    }
+
+    fn finish(self) -> Option<Self::Output> {
+        Some(self.totals)
+    }
 }
 
 #[cfg(test)]
@@ -152,6 +173,7 @@ mod tests {
         let shop = "shop,a,UP\nshop,b,DOWN\nshop,c,MAINT\nshop,d,MAINT (resolution)\n";
         let answer = format!("{head}{shop}\n{head}\n{head}mail,a,UP\n");
         let asked = ["shop", "empty", "mail"].map(|name| (name.to_owned(), 0));
-        assert_eq!(read(&answer, asked.into()), [("shop".to_owned(), 3), ("empty".to_owned(), 0)]);
+        let totals = crate::stat::parse([answer], TotalsParser::new(asked.into())).unwrap();
+        assert_eq!(totals, [("shop".to_owned(), 3), ("empty".to_owned(), 0)]);
     }
 }

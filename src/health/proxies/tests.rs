@@ -1,8 +1,8 @@
-use std::assert_matches;
-
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use std::time::Duration;
 
 use super::*;
+use crate::servers::ServersParser;
+use crate::stat::{self, Server};
 
 fn reader() -> Reader {
     Reader::new(["shop", "mail", "typo"].map(String::from).into(), Meter::default())
@@ -14,9 +14,12 @@ impl Reader {
         let answer =
             format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
         let table = format!("# {}\n{}\n\n", Server::COLUMNS.join(","), servers.join("\n"));
-        let (info, proxies) = stat::split(&answer).unwrap();
-        let servers = if self.needs_servers(now, &info, &proxies) { stat::servers(&table) } else { None };
-        self.interpret(now, &info, proxies, servers.as_deref()).unwrap()
+        // The chunks end in the middle of rows.
+        let overview = stat::parse(answer.as_bytes().chunks(7), OverviewParser::default()).unwrap();
+        let servers = stat::parse(table.as_bytes().chunks(7), ServersParser::new(now, &overview)).unwrap();
+        let servers = self.needs_servers(now, &overview).then_some(&servers);
+        self.measure(now, &overview, servers);
+        self.interpret(now, overview, servers)
     }
 }
 
@@ -183,13 +186,14 @@ fn a_backend_waits_only_for_its_own_servers() {
 fn a_tracking_server_waits_for_the_tracked_one() {
     for (check, is_known) in [("INI", false), ("L4OK", true)] {
         let checked = format!("checks,UP,0,{check},one,");
-        let servers = ["shop,UP,0,,one,relay/one", "relay,UP,0,,one,checks/one", &checked];
-        let down =
-            reader().sees(Instant::now(), "Uptime_sec: 1", &["shop,BACKEND,UP,0,1,0,,0,1,0"], &servers).down;
-        assert_eq!(
-            (down.backends.up.contains("shop"), down.backends.are_some_unknown),
-            (is_known, !is_known)
-        );
+        let mut servers = ["shop,UP,0,,one,relay/one", "relay,UP,0,,one,checks/one", &checked];
+        // The tracked server's row can be earlier or later.
+        for _ in 0..servers.len() {
+            let rows = ["shop,BACKEND,UP,0,1,0,,0,1,0"];
+            let backends = reader().sees(Instant::now(), "Uptime_sec: 1", &rows, &servers).down.backends;
+            assert_eq!((backends.up.contains("shop"), backends.are_some_unknown), (is_known, !is_known));
+            servers.rotate_left(1);
+        }
     }
 }
 
@@ -282,8 +286,7 @@ fn required_backends_are_sorted_by_their_state() {
 fn the_working_ones_of_several_backends_are_proposed() {
     let propose = |rows: &[&str]| {
         let answer = format!("Pid: 1\n\n# {}\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
-        let (_, proxies) = stat::split(&answer).unwrap();
-        proposal(&proxies)
+        proposal(&stat::parse([answer], OverviewParser::default()).unwrap().proxies)
     };
     let (shop, mail) = ("shop,BACKEND,UP,0,1,0,,0,1,0", "mail,BACKEND,UP,0,1,0,,0,1,0");
     assert_eq!(propose(&[shop, "stats,BACKEND,UP,0,1,0,,0,0,0"]), None);
@@ -296,66 +299,10 @@ fn the_working_ones_of_several_backends_are_proposed() {
 #[test]
 fn truncated_or_stopping_responses_are_ignored() {
     let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Proxy::COLUMNS.join(","));
-    let parse = |answer: &str| {
-        let (info, proxies) = stat::split(answer)?;
-        reader().interpret(Instant::now(), &info, proxies, None)
-    };
+    let parse = |answer: &str| stat::parse([answer], OverviewParser::default());
     assert!(parse(&answer).is_some());
     assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
-    assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);
-}
-
-#[tokio::test]
-async fn the_load_does_not_wait_for_the_servers() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("admin.sock");
-    let listener = tokio::net::UnixListener::bind(&path).unwrap();
-    let load = std::cell::OnceCell::new();
-    let haproxy = async {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        stream.read_exact(&mut [0; COMMANDS.len()]).await.unwrap();
-        let (info, columns) = ("Uptime_sec: 1\nMaxconn: 100\nCurrConns: 100", Proxy::COLUMNS.join(","));
-        stream.write_all(format!("{info}\n\n# {columns}\nweb,FRONTEND,OPEN\n\n").as_bytes()).await.unwrap();
-        drop(stream);
-        let _request_for_servers = listener.accept().await.unwrap();
-        assert_matches!(load.get(), Some(Load::Full(_)));
-    };
-    let reader = Arc::new(Mutex::new(reader()));
-    tokio::join!(haproxy, read(&reader, &path, |early| load.set(early).unwrap()));
-}
-
-/// Reads from a new HAProxy whose last server has passed its check. `end` follows that row.
-async fn read_with_servers(rows_before: &str, end: &str) -> Attempt {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("admin.sock");
-    let listener = tokio::net::UnixListener::bind(&path).unwrap();
-    let proxies = format!("Pid: 1\n\n# {}\nshop,BACKEND,UP,0,1,0,,0,1,0\n\n", Proxy::COLUMNS.join(","));
-    let servers = format!("# {}\n{rows_before}shop,UP,0,L4OK,one{end}", Server::COLUMNS.join(","));
-    let haproxy = async {
-        for (command, response) in [(COMMANDS, &proxies), (SERVERS_COMMAND, &servers)] {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            stream.read_exact(&mut command.to_vec()).await.unwrap();
-            let _ = stream.write_all(response.as_bytes()).await;
-        }
-    };
-    let reader = Arc::new(Mutex::new(reader()));
-    tokio::join!(haproxy, read(&reader, &path, drop)).1
-}
-
-#[tokio::test]
-async fn the_servers_are_read_whole_or_not_believed() {
-    let row = format!("{},UP,0,INI\n", "x".repeat(1010));
-    for (kibibytes, end, is_read, is_too_large) in
-        [(6 << 10, "\n\n", true, false), (1, "\n", false, false), (130 << 10, "\n\n", false, true)]
-    {
-        let attempt = read_with_servers(&row.repeat(kibibytes), end).await;
-        let backends = attempt.reading.unwrap().down.backends;
-        assert_eq!(
-            (backends.up.contains("shop"), attempt.is_too_large),
-            (is_read, is_too_large),
-            "{kibibytes}"
-        );
-    }
+    assert!(parse(&answer.replace("Stopping: 0", "Stopping: 1")).is_none());
 }
 
 #[test]

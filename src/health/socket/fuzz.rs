@@ -5,7 +5,8 @@ use tokio::time::Instant;
 use super::{Answer, understand};
 use crate::Target;
 use crate::proxies::Reader;
-use crate::stat;
+use crate::servers::ServersParser;
+use crate::stat::{self, OverviewParser};
 use crate::traffic::Meter;
 
 /// The maximum number of prefixes that are parsed, to imitate a response that arrives in parts.
@@ -22,11 +23,14 @@ pub fn haproxy(data: &[u8]) {
         }
         known = heard;
     }
-    let text = String::from_utf8_lossy(data);
-    if let Some((info, proxies)) = stat::split(&text) {
-        let servers = text.split_once("\n\n").and_then(|(_, table)| stat::servers(table));
+    if let Some(overview) = stat::parse([data], OverviewParser::default()) {
+        let now = Instant::now();
+        let text = String::from_utf8_lossy(data);
+        let table = text.split_once("\n\n").map(|(_, table)| table);
+        let servers = stat::parse(table, ServersParser::new(now, &overview));
         let mut reader = Reader::new(["app".to_owned()].into(), Meter::default());
-        drop(reader.interpret(Instant::now(), &info, proxies, servers.as_deref()));
+        reader.measure(now, &overview, servers.as_ref());
+        drop(reader.interpret(now, overview, servers.as_ref()));
     }
     if let Ok(url) = std::str::from_utf8(data) {
         drop(url.parse::<Target>());

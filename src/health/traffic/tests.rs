@@ -1,7 +1,8 @@
 //! The growths of the counters are those of HAProxy 2.6 and 3.4 for ten clients.
 
 use super::*;
-use crate::stat;
+use crate::servers::ServersParser;
+use crate::stat::{self, OverviewParser, Server};
 
 /// Builds a table in which each row has the cells that its text names, as in `pxname=web stot=10`. Numbers are multiplied by
 /// `times`.
@@ -33,10 +34,11 @@ impl Meter {
         let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&frontend, &backend], count));
         let servers = table(&Server::COLUMNS, &[&format!("pxname=app {}", second.server)], count) + "\n\n";
         let now = start + Duration::from_secs(count);
-        let servers =
-            if self.wants_servers(now) { stat::servers(&servers).unwrap_or_default() } else { Vec::new() };
-        let all = self.add(now, pid, &stat::split(&answer).unwrap().1, &servers);
-        let Traffic { requests, answered, denied, .. } = all.get("web").copied().unwrap_or_default();
+        let overview = stat::parse([answer], OverviewParser::default()).unwrap();
+        let servers = stat::parse([servers], ServersParser::new(now, &overview)).unwrap();
+        self.add(now, pid, &overview.proxies, self.wants_servers(now).then_some(&servers));
+        let Traffic { requests, answered, denied, .. } =
+            self.traffic().get("web").copied().unwrap_or_default();
         [requests, answered, denied]
     }
 }
@@ -98,7 +100,9 @@ fn a_frontend_for_health_checks_takes_them_all() {
     });
     let [_, traffic] = [0, 1].map(|second| {
         let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&rows[0], &rows[1]], second));
-        meter.add(start + Duration::from_secs(second), 1, &stat::split(&answer).unwrap().1, &[])
+        let overview = stat::parse([answer], OverviewParser::default()).unwrap();
+        meter.add(start + Duration::from_secs(second), 1, &overview.proxies, None);
+        meter.traffic()
     });
     assert_eq!((traffic.get("health"), traffic["web"].answered), (None, 6));
 }

@@ -1,0 +1,204 @@
+//! Fetches HAProxy's statistics for each reading.
+//!
+//! The frontends and backends are read every time, and the servers only if [`Reader`] needs them. A small table of servers is part of
+//! its reading. A large one can take seconds, but the members compare their backends on the assumption that each reads them once
+//! a second. So a large table is fetched beside the readings, which use the latest one of the same process.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::load::{self, Load};
+use super::proxies::{Reader, Reading};
+use super::query::{self, Response};
+use super::servers::{Servers, ServersParser};
+use super::stat::{Info, Overview, OverviewParser};
+use super::worker::Worker;
+
+const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
+
+/// How long a large table is used if no newer one arrives. This is about twice the pause after the largest table.
+const TABLE_MEMORY: Duration = Duration::from_secs(30);
+
+pub(super) struct Poller {
+    path: PathBuf,
+    reader: Arc<Mutex<Reader>>,
+    /// There are two workers, so that no overview waits for a table of servers.
+    overview_worker: Worker,
+    servers_worker: Worker,
+    large: LargeTables,
+    /// The latest table of servers has exceeded the limit.
+    has_too_many_servers: bool,
+}
+
+/// The outcome of one attempt to read HAProxy's state.
+pub(super) struct Attempt {
+    /// `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
+    pub reading: Option<Reading>,
+    /// The frontends and backends, or the servers, exceed the limit.
+    pub is_too_large: bool,
+    /// How long HAProxy should be spared the next routine reading.
+    pub pause: Duration,
+}
+
+/// An overview, and the servers that were asked for right after it.
+struct Snapshot {
+    at: Instant,
+    overview: Arc<Overview>,
+    servers: Option<Arc<Servers>>,
+}
+
+/// What a reading gets besides its overview.
+struct Supplement {
+    servers: Option<Arc<Servers>>,
+    /// The next counters for the traffic. Those of proxies and of servers are subtracted from each other, so they have to be of the
+    /// same moment. While large tables are read, the traffic therefore advances only with each table.
+    counters: Option<Snapshot>,
+}
+
+impl Poller {
+    pub(super) fn new(path: PathBuf, reader: Reader) -> Self {
+        Self {
+            path,
+            reader: Arc::new(Mutex::new(reader)),
+            overview_worker: Worker::default(),
+            servers_worker: Worker::default(),
+            large: LargeTables::default(),
+            has_too_many_servers: false,
+        }
+    }
+
+    /// Reads HAProxy's state. If the servers have to be read too, `on_load` gets HAProxy's load before that, because a check may be
+    /// waiting for it.
+    pub(super) async fn read(&mut self, on_load: impl Fn(Load)) -> Attempt {
+        let outcome =
+            query::ask(&self.path, Overview::COMMANDS, &self.overview_worker, OverviewParser::default).await;
+        let mut attempt =
+            Attempt { reading: None, is_too_large: outcome.is_too_large(), pause: outcome.pause() };
+        let Some(overview) = outcome.parsed.map(Arc::new) else { return attempt };
+        let now = Instant::now();
+        self.large.follow(now, &overview.info());
+        let needs_servers = self.reader.lock().needs_servers(now, &overview);
+        let Supplement { servers, counters } = self.supplement(now, &overview, needs_servers, on_load).await;
+        attempt.is_too_large = needs_servers && self.has_too_many_servers;
+        let reader = Arc::clone(&self.reader);
+        let interpret = move || {
+            let mut reader = reader.lock();
+            if let Some(Snapshot { at, overview, servers }) = counters {
+                reader.measure(at, &overview, servers.as_deref());
+            }
+            reader.interpret(now, Arc::unwrap_or_clone(overview), servers.as_deref())
+        };
+        attempt.reading = query::evaluate(outcome.bytes, &self.overview_worker, interpret).await;
+        attempt
+    }
+
+    /// The next process will not be a reload of the last one, although it may get the same PID in a container.
+    pub(super) fn on_haproxy_lost(&mut self) {
+        self.reader.lock().on_haproxy_lost();
+        self.large = LargeTables::default();
+    }
+
+    async fn supplement(
+        &mut self,
+        now: Instant,
+        overview: &Arc<Overview>,
+        needs_servers: bool,
+        on_load: impl Fn(Load),
+    ) -> Supplement {
+        let without_servers = || Some(Snapshot { at: now, overview: Arc::clone(overview), servers: None });
+        let mut counters = None;
+        if let Some(Arrival { snapshot, is_too_large, .. }) = self.large.take_arrival(now) {
+            counters = Some(snapshot);
+            self.has_too_many_servers = is_too_large;
+        }
+        if !needs_servers {
+            let counters = if self.large.is_fetching() { None } else { without_servers() };
+            return Supplement { servers: None, counters };
+        }
+        if self.large.is_due(now) {
+            load::load(&overview.info(), &overview.proxies).into_iter().for_each(on_load);
+            if let Some(response) = Response::begin(&self.path, SERVERS_COMMAND).await {
+                let is_small = response.is_small();
+                let table = read_table(response, self.servers_worker.clone(), now, Arc::clone(overview));
+                if is_small {
+                    (self.large.latest, self.has_too_many_servers) = (None, false);
+                    let Arrival { snapshot, .. } = table.await;
+                    return Supplement { servers: snapshot.servers.clone(), counters: Some(snapshot) };
+                }
+                self.large.fetching.spawn(table);
+            } else {
+                counters = without_servers();
+            }
+        }
+        Supplement { servers: self.large.latest(), counters }
+    }
+}
+
+/// What has become of a table of servers.
+struct Arrival {
+    snapshot: Snapshot,
+    is_too_large: bool,
+    pause: Duration,
+}
+
+async fn read_table(response: Response, worker: Worker, at: Instant, overview: Arc<Overview>) -> Arrival {
+    let for_parser = Arc::clone(&overview);
+    let outcome = response.parse(&worker, move || ServersParser::new(at, &for_parser)).await;
+    Arrival {
+        is_too_large: outcome.is_too_large(),
+        pause: outcome.pause(),
+        snapshot: Snapshot { at, overview, servers: outcome.parsed.map(Arc::new) },
+    }
+}
+
+/// The large tables of servers of one HAProxy process.
+#[derive(Default)]
+struct LargeTables {
+    process: Option<u32>,
+    uptime: u64,
+    /// Has one task at most, which is cancelled when this is dropped.
+    fetching: JoinSet<Arrival>,
+    /// The latest complete table, and when it arrived.
+    latest: Option<(Instant, Arc<Servers>)>,
+    pause_until: Option<Instant>,
+}
+
+impl LargeTables {
+    /// Forgets an old table, and everything about another process than the one that has sent `info`.
+    fn follow(&mut self, now: Instant, info: &Info<'_>) {
+        if info.process() != self.process || info.uptime() < self.uptime {
+            *self = Self { process: info.process(), ..Self::default() };
+        }
+        self.uptime = info.uptime();
+        self.latest.take_if(|(arrived, _)| now - *arrived >= TABLE_MEMORY);
+    }
+
+    fn is_fetching(&self) -> bool {
+        !self.fetching.is_empty()
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        !self.is_fetching() && self.pause_until.is_none_or(|until| now >= until)
+    }
+
+    fn take_arrival(&mut self, now: Instant) -> Option<Arrival> {
+        let arrival = self.fetching.try_join_next()?.ok()?;
+        self.pause_until = Some(arrival.snapshot.at + arrival.pause);
+        if let Some(servers) = &arrival.snapshot.servers {
+            self.latest = Some((now, Arc::clone(servers)));
+        }
+        Some(arrival)
+    }
+
+    fn latest(&self) -> Option<Arc<Servers>> {
+        self.latest.as_ref().map(|(_, servers)| Arc::clone(servers))
+    }
+}

@@ -1,0 +1,62 @@
+//! A thread for the work on large responses, without vipd's real-time priority.
+//!
+//! Work that repeats has to stay on one thread, unlike that of [`background::spawn`]. glibc gives each new thread the next of its
+//! arenas, of which there are eight for each core, and every arena keeps some megabytes of what was freed in it.
+
+use std::sync::{Arc, mpsc};
+use std::thread;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use vipd_runtime::background;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The thread starts with the first job, so a small site has none. It exits when the last clone is dropped.
+#[derive(Clone, Default)]
+pub(super) struct Worker(Arc<Mutex<Option<mpsc::Sender<Job>>>>);
+
+impl Worker {
+    /// Runs `work` after the earlier jobs. Returns `None` if the host has no thread to spare.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (tx, result) = oneshot::channel();
+        self.queue()?.send(Box::new(move || drop(tx.send(work())))).ok()?;
+        result.await.ok()
+    }
+
+    /// The queue needs no limit, because each caller waits for its job.
+    fn queue(&self) -> Option<mpsc::Sender<Job>> {
+        let mut queue = self.0.lock();
+        if queue.is_none() {
+            let (tx, jobs) = mpsc::channel();
+            thread::Builder::new().name("statistics".to_owned()).spawn(move || serve(jobs)).ok()?;
+            *queue = Some(tx);
+        }
+        queue.clone()
+    }
+}
+
+fn serve(jobs: mpsc::Receiver<Job>) {
+    for job in jobs {
+        // The unit raises the priority of all threads once vipd is ready, which may be after this one has started.
+        background::lower_priority();
+        job();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn all_jobs_share_one_thread() {
+        let worker = Worker::default();
+        let first = worker.run(|| thread::current().id()).await.unwrap();
+        assert_ne!(first, thread::current().id());
+        assert_eq!(worker.clone().run(|| thread::current().id()).await, Some(first));
+    }
+}

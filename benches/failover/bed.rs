@@ -1,7 +1,8 @@
 //! The testbed: the lab for one group of runs, and its client. vipd and keepalived get the same testbed.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ use vip_lab::topology::{Part, Way};
 use vip_lab::{lifecycle, ns};
 
 use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Layout, Profile, System};
-use crate::{held, size, zones};
+use crate::{busy, held, size, zones};
 
 /// How often the client opens a new connection.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
@@ -62,6 +63,7 @@ impl Testbed {
         match group.layout {
             Layout::Overlay => {}
             Layout::Large => spec = size::large_spec(site)?,
+            Layout::Busy(connections) => busy::enlarge(&mut spec, connections)?,
             Layout::ZoneClients(routing) => {
                 spec.add_zone_clients();
                 spec.set_routing(routing);
@@ -273,6 +275,15 @@ impl Testbed {
         }
         Ok(None)
     }
+}
+
+/// Runs the shell commands `edit` before each start of HAProxy, because the lab writes haproxy.cfg only as it starts.
+pub fn wrap_haproxy(spec: &mut Spec, edit: &str) -> anyhow::Result<()> {
+    let wrapper = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-haproxy", spec.name));
+    std::fs::write(&wrapper, format!("#!/bin/sh\n{edit}\nexec haproxy \"$@\"\n"))?;
+    std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755))?;
+    spec.haproxy = wrapper;
+    Ok(())
 }
 
 /// The times at which EC2 changed the routes.

@@ -1,13 +1,13 @@
 //! Measures the clients' outage after each kind of fault. One invocation compares vipd with keepalived and the AWS CLI.
 //!
-//! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|hosts|size|traffic|idle] [--runs N] [--out DIR]`, as root.
+//! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|hosts|size|busy|traffic|idle] [--runs N] [--out DIR]`, as root.
 //!
 //! ```text
 //!   plan: what is measured      bed: the lab             run: one fault, the client's view
 //!   vipd, keepalived: daemons   idle: the cost at rest   tables, aws, plot: what is written
 //!   traffic: the rules' cost    yardstick: the cost of the calls alone
 //!   zones: zonal routing, step by step                   hosts: notices and closed ports
-//!   size: a large cluster
+//!   size: a large cluster                                busy: many open connections
 //! ```
 //!
 //! The benchmark asserts no time limits. `short` shows within a quarter of an hour that everything works. Published
@@ -15,6 +15,7 @@
 
 mod aws;
 mod bed;
+mod busy;
 mod daemons;
 mod held;
 mod hosts;
@@ -93,7 +94,7 @@ struct Cli {
 enum Form {
     /// Under fifteen minutes.
     Short,
-    /// About five hours. It includes aws, zones, elastic-ip, hosts, size and traffic.
+    /// About five hours. It includes aws, zones, elastic-ip, hosts, size, busy and traffic.
     Full,
     /// Ten minutes: an EC2 that is slow or down, and routes that take effect late.
     Aws,
@@ -105,6 +106,8 @@ enum Form {
     Hosts,
     /// Five minutes: a large cluster beside a small one.
     Size,
+    /// Five minutes: an HAProxy with many open connections is killed.
+    Busy,
     /// Three minutes: wrk against HAProxy, with and without the rules, and through the tunnel.
     Traffic,
     /// Ten minutes: only what the members cost at rest.
@@ -135,7 +138,14 @@ impl Cli {
     fn is_published(&self) -> bool {
         matches!(
             self.form,
-            Form::Full | Form::Aws | Form::Zones | Form::ElasticIp | Form::Hosts | Form::Size | Form::Traffic
+            Form::Full
+                | Form::Aws
+                | Form::Zones
+                | Form::ElasticIp
+                | Form::Hosts
+                | Form::Size
+                | Form::Busy
+                | Form::Traffic
         ) && self.only.is_none()
             && self.fault.is_empty()
     }
@@ -156,6 +166,7 @@ fn main() -> anyhow::Result<()> {
         Form::ElasticIp => (vec![Plan::elastic_ip()], "elastic-ip"),
         Form::Hosts => (vec![Plan::hosts()], "hosts"),
         Form::Size => (vec![Plan::size()], "size"),
+        Form::Busy => (vec![Plan::busy()], "busy"),
         Form::Traffic => (vec![Plan::traffic()], "traffic"),
         Form::Idle => (vec![Plan::idle()], "idle"),
     };
@@ -416,6 +427,7 @@ fn markdown(results: &Results) -> String {
         Section::ElasticIp => aws::elastic_ip_markdown(results),
         Section::Hosts => hosts::tables::markdown(results),
         Section::Size => size::markdown(results),
+        Section::Busy => busy::markdown(results),
         Section::Traffic => traffic::tables::markdown(results),
     }
 }

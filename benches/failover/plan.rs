@@ -9,7 +9,7 @@ use serde::Serialize;
 use vip_lab::spec::Routing;
 
 use crate::zones::{SCRIPTS, Script};
-use crate::{hosts, size, traffic};
+use crate::{busy, hosts, size, traffic};
 
 /// A fault of the owner, or a planned move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
@@ -183,12 +183,20 @@ pub enum Layout {
     Overlay,
     /// Like `Overlay`, in a cluster with many members, VIPs, ports and backends (`size.rs`).
     Large,
+    /// Like `Overlay`, with so many idle connections to the owner's HAProxy (`busy.rs`).
+    Busy(usize),
     /// An overlay address, and a client in each zone.
     ZoneClients(Routing),
     /// Zonal routing with only one client. Without the zones' clients, the router does not count packets between zones.
     Zonal,
     /// An Elastic IP alone, and a client on the internet.
     ElasticIp,
+}
+
+impl Layout {
+    pub fn idle_connections(self) -> Option<usize> {
+        if let Self::Busy(connections) = self { Some(connections) } else { None }
+    }
 }
 
 /// The settings of one lab, and the faults to measure in it.
@@ -302,6 +310,9 @@ impl fmt::Display for Group {
         if self.route_lag_ms > 0 {
             write!(f, ", routes {} ms late", self.route_lag_ms)?;
         }
+        if let Layout::Busy(connections) = self.layout {
+            write!(f, ", {connections} open connections")?;
+        }
         if self.held == CROWD { write!(f, ", {CROWD} connections") } else { Ok(()) }
     }
 }
@@ -360,6 +371,8 @@ pub enum Section {
     Hosts,
     /// A large cluster beside a small one.
     Size,
+    /// An HAProxy with many open connections.
+    Busy,
 }
 
 impl Section {
@@ -373,6 +386,7 @@ impl Section {
             Self::Traffic => "failover-traffic",
             Self::Hosts => "failover-hosts",
             Self::Size => "failover-size",
+            Self::Busy => "failover-busy",
         }
     }
 }
@@ -501,6 +515,19 @@ impl Plan {
         Self { section: Section::Size, groups: vec![small, large], ..Self::short() }
     }
 
+    /// An HAProxy with many open connections, with vipd and with keepalived.
+    pub fn busy() -> Self {
+        let [balanced, tuned, _] = COMPARED_SYSTEMS;
+        let mut groups = Vec::new();
+        for connections in busy::CONNECTIONS {
+            for system in [balanced, tuned] {
+                let group = Group::with_lag(system, SHORT_LAG_MS, &[Fault::HaproxyKilled]);
+                groups.push(Group { layout: Layout::Busy(connections), ..group });
+            }
+        }
+        Self { section: Section::Busy, groups, ..Self::short() }
+    }
+
     /// Returns every published plan, each with as many runs as `full`.
     pub fn all() -> Vec<Self> {
         let plans = [
@@ -510,6 +537,7 @@ impl Plan {
             Self::elastic_ip(),
             Self::hosts(),
             Self::size(),
+            Self::busy(),
             Self::full(),
         ];
         plans.map(|plan| Self { runs: Self::full().runs, ..plan }).into()

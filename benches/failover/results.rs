@@ -49,6 +49,9 @@ pub struct Case {
     pub ec2_delay_ms: u64,
     pub route_lag_ms: u64,
     pub tables: usize,
+    /// How many idle connections the owner's HAProxy had, in the section for those.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub busy_with: Option<usize>,
     pub fault: Fault,
     pub planned: usize,
     pub outage_ms: Option<Spread>,
@@ -92,6 +95,7 @@ impl Case {
             errors: Vec::new(),
             mended: 0,
             kept_by: group.system,
+            busy_with: group.layout.idle_connections(),
             crowd: group.held,
             lab: group.to_string(),
         }

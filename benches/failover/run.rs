@@ -11,6 +11,7 @@ use vip_lab::load::held::Seen;
 use vip_lab::load::{Failure, Report, Sample};
 
 use crate::bed::{Client, MOVE_TIMEOUT, Testbed};
+use crate::busy;
 use crate::daemons::Daemons;
 use crate::held::{Held, Leases, Open, lower_lease};
 use crate::plan::{CROWD, EC2_DOWN, Fault, Group, LEASE_METRIC_SPAN};
@@ -70,6 +71,8 @@ impl Run {
         let held = group.held;
         let from = daemons.ready(bed)?;
         let open = if fault.holds_connections() { Some(Open::new(bed, held)?) } else { None };
+        let _idle =
+            group.layout.idle_connections().map(|count| busy::open_connections(bed, count)).transpose()?;
         if fault == Fault::Ec2Down {
             bed.cut_ec2()?;
         }

@@ -1,11 +1,9 @@
 //! Compares the outage of a large cluster with that of a small one.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use vip_lab::spec::Spec;
 
 use crate::aws::range;
-use crate::bed::Site;
+use crate::bed::{Site, wrap_haproxy};
 use crate::plan::{SLOW_EC2_MS, TABLES};
 use crate::results::Results;
 use crate::tables::{self, table};
@@ -22,24 +20,17 @@ pub fn large_spec(site: &Site) -> anyhow::Result<Spec> {
     let mut spec = Spec::new(&site.name, &site.dir, MEMBERS, LARGE_TABLES)?;
     spec.share_zones(3)?;
     spec.vips = (10..10 + VIPS).map(|host| format!("192.168.77.{host}/32")).collect();
-    // The lab writes haproxy.cfg as it starts, so a wrapper enlarges the file before it runs HAProxy.
-    let wrapper = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("large-haproxy");
     let last_port = 8080 + PORTS - 1;
-    let script = format!(
-        r#"#!/bin/sh
-if ! grep -q customer haproxy.cfg; then
+    let edit = format!(
+        r#"if ! grep -q customer haproxy.cfg; then
     sed -i 's/^    bind .:8080$/    bind *:8080-{last_port}/' haproxy.cfg
     for backend in $(seq {BACKENDS}); do
         echo "backend customer-$backend"
         seq -f '    server s%g 127.0.0.1:8404' {SERVERS_PER_BACKEND}
     done >>haproxy.cfg
-fi
-exec haproxy "$@"
-"#
+fi"#
     );
-    std::fs::write(&wrapper, script)?;
-    std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755))?;
-    spec.haproxy = wrapper;
+    wrap_haproxy(&mut spec, &edit)?;
     Ok(spec)
 }
 

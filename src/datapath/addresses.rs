@@ -12,8 +12,8 @@ use crate::relay_datapath::sockets;
 use vipd_engine::decide::Permit;
 use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
+use vipd_net::NetError;
 use vipd_net::request::{FOREVER, Handle, ask, find_interface, list, remove, set, valid_s};
-use vipd_net::{NetError, monitor};
 use vipd_runtime::send_if_changed;
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
@@ -58,7 +58,7 @@ impl Addresses {
             last_index: AtomicU32::new(0),
         }));
         // Subscribe before the first listing, so that a change between the two is not lost.
-        let monitor = monitor::subscribe(&watcher::GROUPS)?;
+        let monitor = watcher::subscribe(&addresses)?;
         let seen = addresses.look().await?;
         if !addresses.has_interface() {
             return Err(NetError::NoInterface(interface.to_owned()));
@@ -93,6 +93,11 @@ impl Addresses {
     /// Whether the interface exists. Without it every `add` fails (FAULTS 75).
     pub fn has_interface(&self) -> bool {
         *self.0.present.borrow()
+    }
+
+    /// The interface's index at the last listing; `None` while it is missing.
+    pub(super) fn index(&self) -> Option<u32> {
+        self.has_interface().then(|| self.0.last_index.load(Ordering::Relaxed))
     }
 
     /// Reports changes of [`has_interface`](Self::has_interface).

@@ -3,18 +3,36 @@
 use std::collections::BTreeSet;
 
 use rtnetlink::MulticastGroup;
+use rtnetlink::packet_route::RouteNetlinkMessage as Message;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::Addresses;
 use super::addresses::Seen;
 use vipd_model::Vip;
-use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, wait_for_change};
+use vipd_net::NetError;
+use vipd_net::monitor::{
+    LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe_if, wait_for_change,
+};
 use vipd_runtime::send_if_changed;
 
 /// The netlink multicast groups that announce address changes and deleted or renamed interfaces.
-pub(super) const GROUPS: [MulticastGroup; 3] =
+const GROUPS: [MulticastGroup; 3] =
     [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+
+/// Subscribes to the changes of the VIPs' interface. On a host with containers, most changes concern other interfaces.
+pub(super) fn subscribe(addresses: &Addresses) -> Result<Monitor, NetError> {
+    let addresses = addresses.clone();
+    subscribe_if(&GROUPS, move |message| {
+        // While the interface is missing, any other one may get its name.
+        let Some(own) = addresses.index() else { return true };
+        match message {
+            Message::NewLink(link) | Message::DelLink(link) => link.header.index == own,
+            Message::NewAddress(address) | Message::DelAddress(address) => address.header.index == own,
+            _ => true,
+        }
+    })
+}
 
 /// Lists the addresses after each change and publishes them on `tx`, until all receivers are dropped.
 pub(super) async fn run(
@@ -42,7 +60,7 @@ async fn follow(
         if !wait_for_change(&mut monitor, wait).await {
             warn!("the netlink monitor broke, opening it again");
             tokio::time::sleep(RETRY_PAUSE).await;
-            match subscribe(&GROUPS) {
+            match subscribe(addresses) {
                 Ok(new) => monitor = new,
                 Err(error) => warn!(%error, "the netlink monitor could not be opened"),
             }

@@ -19,11 +19,12 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, 
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::Family;
 use super::NetError;
-use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, RETRY_PAUSE, subscribe, wait_for_change};
+use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, LinkChanges, RETRY_PAUSE, subscribe, wait_for_change};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
 use vipd_model::Vip;
 
@@ -34,9 +35,8 @@ const PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 /// RT_TABLE_LOCAL (linux/rtnetlink.h).
 const LOCAL: u32 = 255;
 
-/// The netlink multicast groups that report changes to interfaces and routing rules.
-const GROUPS: [MulticastGroup; 3] =
-    [MulticastGroup::Link, MulticastGroup::Ipv4Rule, MulticastGroup::Ipv6Rule];
+/// The netlink multicast groups that report changes to routing rules.
+const GROUPS: [MulticastGroup; 2] = [MulticastGroup::Ipv4Rule, MulticastGroup::Ipv6Rule];
 
 /// Maintains the blackhole rules until `lift` is called. Dropping the guard leaves the rules in the kernel, just as
 /// killing vipd would.
@@ -115,6 +115,7 @@ impl Rules {
         let mut said = String::new();
         let mut monitor = None;
         loop {
+            let began = Instant::now();
             let wait = match self.restore().await {
                 Ok(()) => {
                     said.clear();
@@ -133,12 +134,20 @@ impl Rules {
             // The loop checks the rules again right after subscribing, so it cannot miss a change made before the
             // subscription.
             match &mut monitor {
-                None => match subscribe(&GROUPS) {
-                    Ok(new) => monitor = Some(new),
-                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-                },
-                Some(open) => {
-                    if !wait_for_change(open, wait).await {
+                None => {
+                    monitor = subscribe(&GROUPS).ok().zip(LinkChanges::subscribe().ok());
+                    if monitor.is_none() {
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
+                }
+                Some((rules, links)) => {
+                    links.on_listed(began);
+                    let is_open = tokio::select! {
+                        is_open = wait_for_change(rules, wait) => is_open,
+                        is_open = links.next() => is_open,
+                    };
+                    links.sweep();
+                    if !is_open {
                         monitor = None;
                     }
                     tokio::time::sleep(LISTING_PAUSE).await;

@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use rtnetlink::MulticastGroup;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,7 +17,7 @@ use super::rules::{self, Rules};
 use super::{Family, Host, Peer, RelayError, filters, nft};
 use vipd_model::Vip;
 use vipd_net::loops::outside_interfaces;
-use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, LinkChanges, RETRY_PAUSE};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -266,7 +264,7 @@ async fn watch(upkeep: Weak<Upkeep>) {
     loop {
         // Subscribe before reconciling, so that no change is missed in between.
         if monitors.is_none() {
-            monitors = Changes::subscribe().ok().zip(subscribe(&[MulticastGroup::Link]).ok());
+            monitors = Changes::subscribe().ok().zip(LinkChanges::subscribe().ok());
         }
         let began = Instant::now();
         let Some(upkeep) = upkeep.upgrade() else { return };
@@ -275,6 +273,9 @@ async fn watch(upkeep: Weak<Upkeep>) {
         upkeep.reloaded.notify_one();
         let outcome = upkeep.reconcile(&mut *upkeep.state.lock().await).await;
         drop(upkeep);
+        if let Some((_, links)) = &mut monitors {
+            links.on_listed(began);
+        }
         match outcome {
             Ok(wait) => {
                 // Rate-limit before waiting for a change, so that the first change after an idle period is handled at
@@ -290,13 +291,13 @@ async fn watch(upkeep: Weak<Upkeep>) {
     }
 }
 
-async fn next_change(monitors: &mut Option<(Changes, Monitor)>) {
+async fn next_change(monitors: &mut Option<(Changes, LinkChanges)>) {
     let Some((rules, links)) = monitors else { return std::future::pending().await };
     let is_broken = tokio::select! {
-        link = links.next() => link.is_none(),
+        is_open = links.next() => !is_open,
         () = rules.next() => false,
     };
     rules.sweep();
-    sweep(links);
+    links.sweep();
     monitors.take_if(|_| is_broken);
 }

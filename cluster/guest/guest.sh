@@ -57,8 +57,9 @@ guest_unpack() {
     mv "$part" "$1"
 }
 
-# guest_run SUITE KERNEL FILES COMMAND: boots the package KERNEL of SUITE, whose name ends with the architecture. The
+# guest_run SUITE KERNEL FILES COMMAND [OPTIONS]: boots the package KERNEL of SUITE, whose name ends with the architecture. The
 # guest has the programs of Debian 12, and the directory FILES as /vipd, where COMMAND runs. Succeeds if COMMAND does.
+# OPTIONS go to the kernel's command line.
 guest_run() {
     local arch="${2##*-}" machine work image outcome=0
     local kernel="$guest_cache/$2-$1" system="$guest_cache/system-$arch"
@@ -84,7 +85,7 @@ guest_run() {
     # With -icount the guest's clock counts instructions. So timeouts hold however slow or busy this machine is.
     timeout --foreground "$GUEST_TIMEOUT_S" "${machine[@]:1}" -accel tcg -m 4G \
         -icount shift=0,sleep=off -rtc clock=vm -nic none -display none -monitor none -serial stdio -no-reboot \
-        -kernel "$image" -initrd "$work/initramfs" -append "console=${machine[0]} quiet panic=-1 mitigations=off" </dev/null |
+        -kernel "$image" -initrd "$work/initramfs" -append "console=${machine[0]} quiet panic=-1 mitigations=off ${5:-}" </dev/null |
         sed -u 's/\r$//' | tee "$work/console" || outcome=1
     grep -qx 'guest: the command has exited with 0' "$work/console" || outcome=1
     rm -rf "$work"

@@ -48,11 +48,20 @@ pub fn ip(ns: Option<&str>, batch: &str) -> anyhow::Result<()> {
     if let Some(ns) = ns {
         command.args(["-n", ns]);
     }
-    run_with_input(command.args(["-batch", "-"]), batch)
+    let lines = batch.split_inclusive('\n').filter(|line| !line.contains("::") || has_ipv6());
+    run_with_input(command.args(["-batch", "-"]), &lines.collect::<String>())
+}
+
+/// A kernel with `ipv6.disable=1` gets a lab without IPv6 addresses, routes and rules.
+fn has_ipv6() -> bool {
+    Path::new("/proc/sys/net/ipv6").exists()
 }
 
 /// Runs `ip -6 -batch`. IPv6 needs its own batch, because all rules of a batch belong to one address family.
 pub fn ip_v6(ns: &str, batch: &str) -> anyhow::Result<()> {
+    if !has_ipv6() {
+        return Ok(());
+    }
     run_with_input(Command::new("ip").args(["-6", "-n", ns, "-batch", "-"]), batch)
 }
 

@@ -218,10 +218,12 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
 /// Broadcast frames would otherwise bypass the admission rules.
 fn quiet() -> LinkAttribute {
     let inet = vec![InetDevConfRequest::DropUnicastInL2Multicast(1)];
-    LinkAttribute::AfSpecUnspec(vec![
-        AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(inet)]),
-        AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]),
-    ])
+    let mut settings = vec![AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(inet)])];
+    // With `ipv6.disable=1`, the kernel refuses the whole request if it has a setting for IPv6.
+    if std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
+        settings.push(AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]));
+    }
+    LinkAttribute::AfSpecUnspec(settings)
 }
 
 impl Device {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::harness::config::VALID_CONFIG;
-use crate::harness::lab::{BOUND, Lab, text, until};
+use crate::harness::lab::{BOUND, Lab, holds, text, until};
 use crate::harness::status::others;
 
 #[test]
@@ -57,8 +57,39 @@ fn a_host_that_lacks_a_directory_is_tried_again() {
     assert!(said.starts_with("STATUS=cannot start: the data directory"), "{said}");
     assert_eq!(running.wait().unwrap().code(), Some(1));
     assert!(failed_at.elapsed().as_secs() >= 5);
-    let length = notices.recv(&mut notice).expect("vipd has tried again before it has exited");
-    assert_eq!(text(&notice[..length]), said);
+    notices.set_nonblocking(true).unwrap();
+    assert!(notices.recv(&mut notice).is_err(), "vipd has looked in silence");
+}
+
+/// vipd goes on in the same process, so neither an exit nor a pause lies between the repair and the start.
+#[test]
+fn a_start_goes_on_once_the_host_has_the_port() {
+    let lab = Lab::up("lateport");
+    let owner = lab.steady();
+    let member = others(&owner)[0];
+    let peer = "0.0.0.0:7400";
+    lab.ok(&["stop", member, "--only", "vipd"]);
+    let squatter = lab.in_namespace(member, || std::net::TcpListener::bind(peer).unwrap());
+    let manager = lab.dir.join("notify");
+    let _notices = UnixDatagram::bind(&manager).unwrap();
+    let config = lab.dir.join(member).join("vipd.toml");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
+    command.arg("--config").arg(config).env("NOTIFY_SOCKET", &manager).stderr(Stdio::null());
+    let mut vipd = lab.in_namespace(member, || command.spawn().unwrap());
+    let says = |words: &str| {
+        let answer = lab.vipctl(member, &["history"]);
+        let said = text(&answer.stdout) + &text(&answer.stderr);
+        holds(said.contains(words), || said)
+    };
+    until("vipctl names the port", BOUND, || says("another process listens"));
+    drop(squatter);
+    until("vipd has the port", BOUND, || holds(says("another process listens").is_err(), String::new));
+    assert!(
+        vipd.try_wait().unwrap().is_none()
+            && lab.in_namespace(member, || std::net::TcpListener::bind(peer)).is_err()
+    );
+    vipd.kill().unwrap();
+    vipd.wait().unwrap();
 }
 
 /// cloud-init writes the file after the package has started vipd.

@@ -17,19 +17,17 @@ use std::process::{Command, ExitCode};
 
 use clap::{CommandFactory as _, Parser};
 
-use vipd_api::advice::CANNOT_START;
 use vipd_config::Config;
 use vipd_net::NetError;
 use vipd_net::request::{ask, find_interface};
 use vipd_node::memory::dump_no_core;
-use vipd_node::rpc::listen::ListenError;
-use vipd_node::systemd::Systemd;
 use vipd_raft::store::StoreError;
-use vipd_transport::conn::socket::{SocketAuthenticator, SocketError};
+use vipd_transport::conn::socket::SocketAuthenticator;
 use vipd_transport::tls::Transport;
 
-use phases::{StartOver, StopSignals, run};
+use phases::{StartOver, run};
 use place::InsideTheVpc;
+use wait::is_lack_of_the_host;
 
 /// Keeps an overlay IP on a healthy HAProxy across availability zones.
 #[derive(Parser)]
@@ -63,9 +61,6 @@ struct Args {
 /// The exit code for a usage or configuration error.
 const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
-
-/// The variable by which vipd tells its next program image that it has paused already.
-const SECOND_TRY: &str = "VIPD_SECOND_TRY";
 
 pub fn main() -> ExitCode {
     let args = Args::parse();
@@ -134,14 +129,9 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
-    if let Err(error) = &ended
-        && is_lack_of_the_host(error)
-    {
-        runtime.block_on(Systemd::of_environment().status(&format!("{CANNOT_START}{error:#}")));
-    }
     // Do not wait for threads that are still in a DNS or user lookup, because those may hang for a long time.
     runtime.shutdown_background();
-    let code = exit_code(ended, &log_queue);
+    let code = exit_code(ended);
     log_queue.wait_until_written();
     code
 }
@@ -162,10 +152,10 @@ fn check_host(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
-fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
+fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
     let Err(error) = ended else { return ExitCode::SUCCESS };
     if error.is::<StartOver>() {
-        return start_again(false);
+        return start_again();
     }
     if !is_lack_of_the_host(&error) || !wait::is_under_systemd() {
         tracing::error!("{error:#}");
@@ -175,17 +165,8 @@ fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
             FAILURE
         });
     }
-    // An operator's `systemctl start` joins the start that is under way. So that start fails only right after a try.
-    if std::env::var_os(SECOND_TRY).is_some_and(|value| value == "true")
-        || StopSignals::exit_at_once().is_err()
-    {
-        tracing::error!("{error:#}; systemd tries again");
-        return ExitCode::from(FAILURE);
-    }
-    tracing::error!("{error:#}; vipd tries again in {} s", wait::RESTART_PAUSE.as_secs());
-    log_queue.wait_until_written();
-    std::thread::sleep(wait::RESTART_PAUSE);
-    start_again(true)
+    tracing::error!("{error:#}; systemd tries again");
+    ExitCode::from(FAILURE)
 }
 
 /// Returns true if the configuration cannot work on any host.
@@ -193,30 +174,10 @@ fn is_wrong_file(error: &anyhow::Error) -> bool {
     error.is::<InsideTheVpc>() || matches!(error.downcast_ref(), Some(StoreError::Stranger { .. }))
 }
 
-/// Returns true if vipd cannot use a directory, an interface, a socket, a group or a port. Each of them can come back.
-fn is_lack_of_the_host(error: &anyhow::Error) -> bool {
-    match error.downcast_ref() {
-        Some(ListenError::Tcp(error)) => !error.was_awaited(),
-        Some(ListenError::Unix(_)) => true,
-        Some(ListenError::Reflection(_)) => false,
-        None => {
-            error.is::<SocketError>()
-                || matches!(
-                    error.downcast_ref(),
-                    Some(StoreError::Unwritable { .. } | StoreError::Held { .. })
-                )
-                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_) | NetError::NotPermitted))
-        }
-    }
-}
-
 /// Restarts vipd with exec(3). The process does not exit, so systemd does not count the restart as a crash.
-fn start_again(is_second_try: bool) -> ExitCode {
+fn start_again() -> ExitCode {
     let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program)
-            .args(std::env::args_os().skip(1))
-            .env(SECOND_TRY, is_second_try.to_string())
-            .exec(),
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
     };
     tracing::error!(%error, "vipd cannot start itself again; whoever started it has to");

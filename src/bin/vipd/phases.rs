@@ -63,7 +63,6 @@ pub async fn run(
     for warning in config.warnings().into_iter().chain(of_lists) {
         tracing::warn!("{warning}");
     }
-    may_configure()?;
     if let Err(error) = lock_memory() {
         tracing::warn!(%error, "the memory is not locked: pages may have to be read back");
     }
@@ -71,9 +70,11 @@ pub async fn run(
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     let systemd = Systemd::of_environment();
 
-    let Some(store) = stop.unless_stopped(open_store(&config, &systemd, log_queue)).await.transpose()? else {
-        return Ok(());
-    };
+    let opening = wait::for_host(&systemd, drop, async || {
+        may_configure()?;
+        open_store(&config, &systemd, log_queue).await
+    });
+    let Some(store) = stop.unless_stopped(opening).await.transpose()? else { return Ok(()) };
     let (daemon, queues) = Daemon::new(config, transport, systemd, log_queue)?;
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
@@ -81,7 +82,8 @@ pub async fn run(
     let Some(metrics_problem) = stop.unless_stopped(daemon.listen(&starting)).await.transpose()? else {
         return Ok(());
     };
-    let host = daemon.prepare_host(&starting, metrics_problem).await?;
+    let preparing = daemon.prepare_host(&starting, metrics_problem);
+    let Some(host) = stop.unless_stopped(preparing).await.transpose()? else { return Ok(()) };
     daemon.report_ready().await;
 
     let mut is_reload_pending = false;
@@ -114,7 +116,7 @@ pub async fn run(
 }
 
 /// The signals that stop vipd: SIGTERM, SIGINT for a restart, and SIGPWR if the host is shutting down.
-pub struct StopSignals {
+struct StopSignals {
     power: Signal,
     terminate: Signal,
     interrupt: Signal,
@@ -141,7 +143,7 @@ impl StopSignals {
     }
 
     /// Makes every later stop signal exit the process at once, even if nothing waits for signals any more.
-    pub fn exit_at_once() -> anyhow::Result<()> {
+    fn exit_at_once() -> anyhow::Result<()> {
         for signal in [Self::POWER, SignalKind::terminate(), SignalKind::interrupt()] {
             let always = Arc::new(AtomicBool::new(true));
             signal_hook::flag::register_conditional_shutdown(signal.as_raw_value(), 0, always)
@@ -257,11 +259,22 @@ impl Daemon {
         Ok((daemon, Queues { events, queries }))
     }
 
+    async fn wait_for_host<T, E>(&self, attempt: impl AsyncFn() -> Result<T, E>) -> anyhow::Result<T>
+    where
+        anyhow::Error: From<E>,
+    {
+        let on_lack = |lack| self.handler.set_start_wait(lack);
+        wait::for_host(&self.systemd, on_lack, async || Ok(attempt().await?)).await
+    }
+
     /// Starts all listeners. Fails if a port is already in use, except for the metrics port.
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
-        listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
-        listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines(), &self.handler)
-            .await?;
+        let Self { config, transport, handler, .. } = self;
+        self.wait_for_host(async || listen::operators(config, transport, handler.clone()).await).await?;
+        let peers = async || {
+            listen::peers(config, transport, starting.service(), starting.lifelines(), handler).await
+        };
+        self.wait_for_host(peers).await?;
         Ok(listen::monitors(
             &self.config,
             self.metrics.clone(),
@@ -279,18 +292,19 @@ impl Daemon {
         metrics_problem: MetricsProblem,
     ) -> anyhow::Result<Host> {
         let vip = &self.config.vip;
-        let (addresses, present) =
-            Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await?;
+        let open = async || Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await;
+        let (addresses, present) = self.wait_for_host(open).await?;
         leftovers::remove(&self.config, &addresses, &self.timeline).await;
-        let loops = LoopGuard::set(vip.addresses.clone());
         let (counted, counts) = watch::channel(None);
+        let own_checks =
+            health::follow(self.in_force.subscribe(), counted, || haproxy::ports(&Root::new("/")));
+        let serve = async || health::external::serve(self.in_force.subscribe(), own_checks.clone());
+        let health = self.wait_for_host(serve).await?;
+        let loops = LoopGuard::set(vip.addresses.clone());
         let doctor = Arc::new(Doctor {
             in_force: self.in_force.subscribe(),
             place: OnceLock::new(),
-            health: health::external::serve(
-                self.in_force.subscribe(),
-                health::follow(self.in_force.subscribe(), counted, || haproxy::ports(&Root::new("/"))),
-            )?,
+            health,
             waits: starting.waits().subscribe(),
             root: Root::new("/"),
             stamp: self.stamp.subscribe(),

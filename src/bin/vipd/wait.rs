@@ -1,5 +1,5 @@
-//! Waits for resources that may be briefly unavailable at startup: files on a new host, free disk space, and IMDS
-//! during boot.
+//! Waits for resources that may be briefly unavailable at startup: files on a new host, free disk space, an interface or a
+//! port, and IMDS during boot.
 //!
 //! vipd waits instead of exiting, so that it logs the cause once, and starts as soon as the resource is there.
 
@@ -9,9 +9,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use vipd_api::advice::CANNOT_START;
 use vipd_config::{ConfigError, Mistake, Reason};
+use vipd_net::NetError;
+use vipd_node::rpc::listen::ListenError;
 use vipd_node::systemd::{Pulse, Systemd};
 use vipd_raft::store::{Store, StoreError};
+use vipd_transport::conn::socket::SocketError;
 use vipd_transport::tls::LoadError;
 use vipd_vpc::imds::ImdsError;
 
@@ -22,9 +26,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_mins(1);
 
-/// How long vipd waits before its second try, if the host lacks something. systemd's own two seconds would flood the journal.
-/// It is shorter than the unit's watchdog, which is running if vipd has started over.
-pub const RESTART_PAUSE: Duration = Duration::from_secs(8);
+/// How long vipd looks for what the host lacks, before it exits. If it exited at once, systemd's restarts would flood the journal.
+/// The time is shorter than the unit's watchdog, which is running if vipd has started over.
+const HOST_WAIT: Duration = Duration::from_secs(8);
+
+/// The interval between two looks for a file, or for what the host lacks.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
 pub trait MissingFile: std::fmt::Display {
@@ -70,7 +77,7 @@ pub fn for_files<T, E: MissingFile>(
     has_waited: &mut bool,
 ) -> Result<T, E> {
     let patience = if is_under_systemd() { FILE_WAIT } else { Duration::ZERO };
-    appear(load, patience, RETRY_INTERVAL / 4, has_waited)
+    appear(load, patience, LOOK_INTERVAL, has_waited)
 }
 
 fn appear<T, E: MissingFile>(
@@ -92,6 +99,53 @@ fn appear<T, E: MissingFile>(
             outcome => return outcome,
         }
         std::thread::sleep(pause);
+    }
+}
+
+/// Repeats `attempt` while the host lacks something, if systemd has started vipd. `on_lack` learns what that is.
+pub async fn for_host<T>(
+    systemd: &Systemd,
+    on_lack: impl Fn(Option<String>),
+    attempt: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + HOST_WAIT;
+    let mut known_lack = None;
+    loop {
+        let error = match attempt().await {
+            Err(error) if is_lack_of_the_host(&error) && is_under_systemd() => error,
+            outcome => {
+                on_lack(None);
+                return outcome;
+            }
+        };
+        let lack = format!("{error:#}");
+        if known_lack.as_ref() != Some(&lack) {
+            tracing::error!("{lack}; vipd tries again twice a second");
+            systemd.status(&format!("{CANNOT_START}{lack}")).await;
+            on_lack(Some(format!("waits for its host: {lack}")));
+            known_lack = Some(lack);
+        }
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Returns true if vipd cannot use a directory, an interface, a socket, a group or a port. Each of them can come back.
+pub fn is_lack_of_the_host(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ListenError::Tcp(error)) => !error.was_awaited(),
+        Some(ListenError::Unix(_)) => true,
+        Some(ListenError::Reflection(_)) => false,
+        None => {
+            error.is::<SocketError>()
+                || matches!(
+                    error.downcast_ref(),
+                    Some(StoreError::Unwritable { .. } | StoreError::Held { .. })
+                )
+                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_) | NetError::NotPermitted))
+        }
     }
 }
 

@@ -270,8 +270,8 @@ pub struct AdminHandler {
     queries: mpsc::Sender<Query>,
     consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
-    /// Why vipd cannot open one of its ports yet. There is no `examiner` meanwhile.
-    port_wait: tokio::sync::watch::Sender<Option<String>>,
+    /// What vipd's start waits for, such as a port. There is no `examiner` meanwhile.
+    start_wait: tokio::sync::watch::Sender<Option<String>>,
     /// The source of the revocation lists that other members ask for. `None` without TLS.
     credentials: Option<Arc<Credentials>>,
     /// The caller's identity, which is sent along with requests to other members.
@@ -290,7 +290,7 @@ impl AdminHandler {
             queries,
             consensus,
             examiner: Arc::default(),
-            port_wait: tokio::sync::watch::Sender::default(),
+            start_wait: tokio::sync::watch::Sender::default(),
             credentials: None,
             who: Arc::default(),
             refusals: Arc::default(),
@@ -321,12 +321,12 @@ impl AdminHandler {
         self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting())
     }
 
-    pub(super) fn set_port_wait(&self, why: Option<String>) {
-        self.port_wait.send_replace(why);
+    pub fn set_start_wait(&self, why: Option<String>) {
+        self.start_wait.send_replace(why);
     }
 
     fn starting(&self) -> Failure {
-        if let Some(why) = self.port_wait.borrow().as_ref() {
+        if let Some(why) = self.start_wait.borrow().as_ref() {
             let next = "if that lasts, correct vipd.toml and run systemctl restart vipd";
             return Failure::new(FailureKind::NoQuorum, format!("vipd is starting, and {why}"), next);
         }

@@ -118,7 +118,7 @@ pub(super) async fn required(
     loop {
         let error = match now(key, address).await {
             Ok(listener) => {
-                handler.set_port_wait(None);
+                handler.set_start_wait(None);
                 return Ok(listener);
             }
             Err(error) => error,
@@ -129,7 +129,7 @@ pub(super) async fn required(
         let Some(awaited) = error.awaited() else { return Err(error) };
         if logged.replace(awaited) != Some(awaited) {
             tracing::warn!("{error}; waiting up to {} s for {awaited}", START_TIMEOUT.as_secs());
-            handler.set_port_wait(Some(format!("waits for {awaited}: it {error}")));
+            handler.set_start_wait(Some(format!("waits for {awaited}: it {error}")));
         }
         sleep(RETRY_INTERVAL).await;
     }

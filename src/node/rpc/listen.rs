@@ -3,6 +3,7 @@
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::layer::util::{Identity, Stack};
@@ -132,11 +133,13 @@ pub async fn operators(
     handler: AdminHandler,
 ) -> Result<(), ListenError> {
     let routes = routes(handler.clone()).await?;
+    // If the port fails, dropping this set closes the socket, so that the caller can try again.
+    let mut socket_server = JoinSet::new();
     if let Some(path) = &config.admin_socket {
         let routes = routes.clone();
         let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
         let listener = authenticator.listen(path, config.admin_group.as_deref())?;
-        tokio::spawn(async move {
+        socket_server.spawn(async move {
             let calls = accept::local(listener, authenticator);
             let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
             panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
@@ -145,6 +148,7 @@ pub async fn operators(
     if let Some(address) = config.admin_listen {
         serve_operators(bind::required("admin.listen", address, &handler).await?, transport, routes);
     }
+    socket_server.detach_all();
     Ok(())
 }
 

@@ -64,8 +64,11 @@ pub fn subscribe_if(
             Poll::Pending => Poll::Pending,
         }
     });
-    Ok(Box::pin(all.filter_map(move |(message, _)| {
-        let is_skipped = matches!(&message.payload, NetlinkPayload::InnerMessage(inner) if !matters(inner));
+    Ok(Box::pin(all.filter_map(move |received| {
+        let is_skipped = match received.map(|(message, _)| message.payload) {
+            Ok(NetlinkPayload::InnerMessage(message)) => !matters(&message),
+            Ok(_) | Err(_) => false,
+        };
         std::future::ready((!is_skipped).then_some(()))
     })))
 }

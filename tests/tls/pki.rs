@@ -177,7 +177,7 @@ impl Pki {
             invalidity_date: None,
         };
         let list = CertificateRevocationListParams {
-            this_update: now - Duration::days(30),
+            this_update: now - if days > 0 { Duration::hours(1) } else { Duration::days(30) },
             next_update: now + Duration::days(days),
             crl_number: SerialNumber::from(number),
             issuing_distribution_point: point.map(|uri| rcgen::CrlIssuingDistributionPoint {

@@ -2,8 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::sync::Arc;
+
+use vipd_transport::tls::Credentials;
+
 use crate::host::{Host, operator};
-use crate::pki::{Pki, with_sha512};
+use crate::pki::{Kind, Pki, with_sha512};
 use crate::revoked::with_damaged_signature;
 
 const ALICE: u64 = 13;
@@ -42,6 +46,17 @@ async fn a_list_with_an_unsupported_algorithm_applies_for_good() {
             assert_eq!(host.credentials.start_warnings(), [""; 0]);
         }
     }
+}
+
+/// The CA has been replaced under its old name, and uses the same serial numbers again.
+#[tokio::test]
+async fn an_unverified_list_spares_a_newer_certificate() {
+    let (former, present) = (Pki::new(), Pki::new());
+    let host = Host::new(&present);
+    host.load(&with_sha512(&former.without_key_id(&former.list(6, &[ALICE], None))));
+    let kind = Kind { serial: Some(ALICE), days: (0, 90), ..Kind::default() };
+    let alice = Credentials::of_person(present.issue_as("alice", "operator/alice", &kind)).unwrap();
+    assert!(host.admits(&Arc::new(alice)).await);
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Credentials {
     /// Offers the lists in force to the other members, and has them saved.
     fn announce_lists(&self) {
         let next = Offered::new(self.ready().material.revocations());
-        self.offered.lock().advance(next);
+        let _former_lists = self.offered.lock().advance(next);
         self.changed.send_replace(());
     }
 

@@ -41,6 +41,7 @@ pub(super) struct List {
     pub(super) der: CertificateRevocationListDer<'static>,
     pub(super) fingerprint: String,
     pub(super) version: ListVersion,
+    this_update: WallMs,
     pub(super) next_update: Option<WallMs>,
     /// The issuer's name, for messages.
     pub(super) issuer: String,
@@ -84,6 +85,7 @@ impl List {
         Ok(Self {
             fingerprint: fingerprint([der.as_ref()]),
             version: version(&list),
+            this_update: wall(list.last_update().timestamp()),
             next_update: list.next_update().map(|at| wall(at.timestamp())),
             issuer: truncate(&list.issuer().to_string()),
             issuer_name: CertRevocationList::from(entries).issuer().to_vec(),
@@ -112,6 +114,12 @@ impl List {
     /// that alone does not revoke the certificate.
     pub(super) fn names(&self, certificate: &webpki::Cert<'_>) -> bool {
         certificate.issuer() == self.issuer_name && self.has_serial(certificate.serial())
+    }
+
+    pub(super) fn is_older_than(&self, certificate: &webpki::Cert<'_>) -> bool {
+        let der = certificate.der();
+        X509Certificate::from_der(&der)
+            .is_ok_and(|(_, parsed)| self.this_update < wall(parsed.validity().not_before.timestamp()))
     }
 
     /// `key` is a SubjectPublicKeyInfo in DER.

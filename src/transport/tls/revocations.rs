@@ -118,7 +118,7 @@ impl Revocations {
     fn revokes(&self, certificate: &Cert<'_>, issuer: &Ca) -> bool {
         self.by_signer.iter().any(|(signer, series)| {
             let mut naming = series.lists.iter().filter(|list| list.names(certificate));
-            naming.any(|list| applies_to(issuer, list, signer, series))
+            naming.any(|list| applies_to(certificate, issuer, list, signer, series))
         })
     }
 
@@ -157,11 +157,11 @@ impl Revocations {
     }
 }
 
-/// Returns true if `list`, which has the name of `issuer`, applies to that CA's certificates.
+/// Returns true if `list`, which has the name of `issuer`, applies to that CA's `certificate`.
 ///
 /// A list applies unless something shows that it is another key's. Only the operator can add a list that the member cannot
 /// verify, so trusting it lets nobody else revoke anything.
-fn applies_to(issuer: &Ca, list: &List, signer: &Signer, series: &Series) -> bool {
+fn applies_to(certificate: &Cert<'_>, issuer: &Ca, list: &List, signer: &Signer, series: &Series) -> bool {
     if list.is_signed_by(&issuer.key) {
         return true;
     }
@@ -170,6 +170,10 @@ fn applies_to(issuer: &Ca, list: &List, signer: &Signer, series: &Series) -> boo
     }
     if let Some(names_key) = list.names_key_of(issuer) {
         return names_key;
+    }
+    // A CA that is replaced under its old name often begins with the same serial numbers again.
+    if list.is_older_than(certificate) {
+        return false;
     }
     // With a supported algorithm, the list is either damaged or another key's. It applies only while the operator asks for it,
     // because a former CA of the same name may have used the same serial numbers.

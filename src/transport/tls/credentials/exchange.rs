@@ -36,13 +36,15 @@ impl Offered {
         }
     }
 
-    pub(super) fn advance(&mut self, next: Self) {
+    /// Returns the former lists, because freeing them takes too long for a caller that holds a lock.
+    pub(super) fn advance(&mut self, next: Self) -> Vec<Arc<List>> {
         let before = std::mem::replace(self, next);
         self.former_digests = before.former_digests;
         if before.digest != self.digest {
             self.former_digests.push_front(before.digest);
             self.former_digests.truncate(FORMER_DIGESTS_MAX);
         }
+        before.lists
     }
 
     /// Returns true if `offer` is known to revoke nothing new. Revocations only add up, so that also holds for the lists that

@@ -120,6 +120,8 @@ impl Poller {
             self.has_too_many_servers = is_too_large;
         }
         if !needs_servers {
+            // The next need may have another cause, which this table knows nothing of.
+            self.large.latest = None;
             let counters = if self.large.is_fetching() { None } else { without_servers() };
             return Supplement { servers: None, counters };
         }

@@ -77,16 +77,24 @@ pub fn subscribe_if(
 pub struct LinkChanges {
     monitor: Monitor,
     paused_until: Instant,
+    last_listing: Duration,
 }
 
 impl LinkChanges {
     pub fn subscribe() -> Result<Self, NetError> {
-        Ok(Self { monitor: subscribe(&[MulticastGroup::Link])?, paused_until: Instant::now() })
+        Ok(Self {
+            monitor: subscribe(&[MulticastGroup::Link])?,
+            paused_until: Instant::now(),
+            last_listing: Duration::ZERO,
+        })
     }
 
-    /// Notes a listing that `began` at that time, and has just ended.
+    /// Notes a listing that `began` at that time, and has just ended. The quicker of the last two decides, because one may have
+    /// included a repair.
     pub fn on_listed(&mut self, began: Instant) {
-        self.paused_until = Instant::now() + LINK_PAUSE_MAX.min(began.elapsed() * LINK_PAUSE_FACTOR);
+        let before = std::mem::replace(&mut self.last_listing, began.elapsed());
+        self.paused_until =
+            Instant::now() + LINK_PAUSE_MAX.min(before.min(self.last_listing) * LINK_PAUSE_FACTOR);
     }
 
     /// Waits for a change, and until the pause has ended. Returns false if the socket has failed. Cancel-safe.
@@ -128,7 +136,11 @@ mod tests {
 
     /// The interfaces change without a break. Returns how often they are listed in ten seconds.
     async fn listings(each_takes: Duration) -> u32 {
-        let mut links = LinkChanges { monitor: Box::pin(stream::repeat(())), paused_until: Instant::now() };
+        let mut links = LinkChanges {
+            monitor: Box::pin(stream::repeat(())),
+            paused_until: Instant::now(),
+            last_listing: each_takes,
+        };
         let (end, mut count) = (Instant::now() + Duration::from_secs(10), 0);
         while links.next().await && Instant::now() < end {
             let began = Instant::now();

@@ -61,15 +61,32 @@ fn a_host_that_lacks_a_directory_is_tried_again() {
     assert!(notices.recv(&mut notice).is_err(), "vipd has looked in silence");
 }
 
+/// An operator's `systemctl start` joins the start that is under way, so that start has to read the corrected file.
+#[test]
+fn a_waiting_start_reads_a_changed_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (manager, config) = (dir.path().join("notify"), dir.path().join("vipd.toml"));
+    let notices = UnixDatagram::bind(&manager).unwrap();
+    std::fs::write(&config, VALID_CONFIG.replace("DIR", config.join("data").to_str().unwrap())).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
+    command.arg("--config").arg(&config).env("NOTIFY_SOCKET", &manager).stderr(Stdio::piped());
+    let vipd = command.spawn().unwrap();
+    notices.set_read_timeout(Some(BOUND)).unwrap();
+    notices.recv(&mut [0; 1024]).unwrap();
+    vipd_config::file::replace(&config, b"nonsense = 1\n").unwrap();
+    let output = vipd.wait_with_output().unwrap();
+    assert!(output.status.code() == Some(2) && text(&output.stderr).contains("nonsense"), "{output:?}");
+}
+
 /// vipd goes on in the same process, so neither an exit nor a pause lies between the repair and the start.
 #[test]
 fn a_start_goes_on_once_the_host_has_the_port() {
     let lab = Lab::up("lateport");
     let owner = lab.steady();
     let member = others(&owner)[0];
-    let peer = "0.0.0.0:7400";
+    let port = "0.0.0.0:7401";
     lab.ok(&["stop", member, "--only", "vipd"]);
-    let squatter = lab.in_namespace(member, || std::net::TcpListener::bind(peer).unwrap());
+    let squatter = lab.in_namespace(member, || std::net::TcpListener::bind(port).unwrap());
     let manager = lab.dir.join("notify");
     let _notices = UnixDatagram::bind(&manager).unwrap();
     let config = lab.dir.join(member).join("vipd.toml");
@@ -86,7 +103,7 @@ fn a_start_goes_on_once_the_host_has_the_port() {
     until("vipd has the port", BOUND, || holds(says("another process listens").is_err(), String::new));
     assert!(
         vipd.try_wait().unwrap().is_none()
-            && lab.in_namespace(member, || std::net::TcpListener::bind(peer)).is_err()
+            && lab.in_namespace(member, || std::net::TcpListener::bind(port)).is_err()
     );
     vipd.kill().unwrap();
     vipd.wait().unwrap();

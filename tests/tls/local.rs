@@ -4,9 +4,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tokio::process::Command;
-use vipd_node::rpc::listen::operators;
+use vipd_node::rpc::listen::{operators_socket, routes};
 use vipd_transport::conn::socket::SocketAuthenticator;
-use vipd_transport::tls::Transport;
 
 use crate::member::{config, handler};
 
@@ -38,7 +37,7 @@ async fn served(group: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     let (handler, kept) = handler();
     // For the whole test.
     std::mem::forget(kept);
-    operators(&config, &Transport::Insecure, handler).await.unwrap();
+    operators_socket(&config, routes(handler).await.unwrap()).unwrap();
     assert_eq!(std::fs::metadata(&socket).unwrap().mode() & 0o7777, 0o660);
     (dir, socket)
 }
@@ -84,7 +83,7 @@ async fn a_group_that_is_not_there_is_named() {
     let file = format!("[admin]\nsocket = \"{}\"\ngroup = \"no-such-group\"\n", socket.display());
     let (handler, _kept) = handler();
     let error =
-        operators(&config(dir.path(), &file), &Transport::Insecure, handler).await.expect_err("no group");
+        operators_socket(&config(dir.path(), &file), routes(handler).await.unwrap()).expect_err("no group");
     assert!(error.to_string().contains("no group no-such-group; make it (groupadd"), "{error}");
     assert!(!socket.exists());
 }

@@ -226,7 +226,9 @@ pub async fn listeners(pki: &Pki) -> Listeners {
     );
     let config = member::config(dir.path(), &more);
     let (handler, kept) = handler();
-    listen::operators(&config, &transport, handler).await.unwrap();
+    let routes = listen::routes(handler.clone()).await.unwrap();
+    listen::operators_socket(&config, routes.clone()).unwrap();
+    listen::operators_port(&config, &transport, routes, &handler).await.unwrap();
     let (stands, standing) = tokio::sync::watch::channel(Default::default());
     let (starting, _) = member::handler();
     listen::monitors(&config, Metrics::new().unwrap(), starting, standing).await.unwrap();

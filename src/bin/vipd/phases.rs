@@ -45,6 +45,7 @@ use super::place::{self, InsideTheVpc};
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
 /// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
+/// `wait.rs` uses it too, to read a corrected configuration.
 #[derive(Debug, thiserror::Error)]
 #[error("this member starts over with an empty log")]
 pub struct StartOver;
@@ -70,12 +71,13 @@ pub async fn run(
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     let systemd = Systemd::of_environment();
 
-    let opening = wait::for_host(&systemd, drop, async || {
+    let host_wait = wait::HostWait::begin(systemd.clone(), path.clone());
+    let opening = host_wait.repeat(drop, async || {
         may_configure()?;
         open_store(&config, &systemd, log_queue).await
     });
     let Some(store) = stop.unless_stopped(opening).await.transpose()? else { return Ok(()) };
-    let (daemon, queues) = Daemon::new(config, transport, systemd, log_queue)?;
+    let (daemon, queues) = Daemon::new(config, transport, systemd, host_wait, log_queue)?;
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
         Starting::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
@@ -193,6 +195,7 @@ struct Daemon {
     in_force: watch::Sender<InForce>,
     transport: Transport,
     systemd: Systemd,
+    host_wait: wait::HostWait,
     pulse: Pulse,
     gate: Arc<Gate>,
     metrics: Metrics,
@@ -231,6 +234,7 @@ impl Daemon {
         config: Config,
         transport: Transport,
         systemd: Systemd,
+        host_wait: wait::HostWait,
         log_queue: &log::Queue,
     ) -> anyhow::Result<(Self, Queues)> {
         let config = Arc::new(config);
@@ -253,6 +257,7 @@ impl Daemon {
             config,
             transport,
             systemd,
+            host_wait,
             metrics,
             consensus,
         };
@@ -264,13 +269,17 @@ impl Daemon {
         anyhow::Error: From<E>,
     {
         let on_lack = |lack| self.handler.set_start_wait(lack);
-        wait::for_host(&self.systemd, on_lack, async || Ok(attempt().await?)).await
+        self.host_wait.repeat(on_lack, async || Ok(attempt().await?)).await
     }
 
     /// Starts all listeners. Fails if a port is already in use, except for the metrics port.
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
         let Self { config, transport, handler, .. } = self;
-        self.wait_for_host(async || listen::operators(config, transport, handler.clone()).await).await?;
+        let routes = listen::routes(handler.clone()).await?;
+        // The socket comes first, so that vipctl can say why a port is not open yet.
+        self.wait_for_host(async || listen::operators_socket(config, routes.clone())).await?;
+        self.wait_for_host(async || listen::operators_port(config, transport, routes.clone(), handler).await)
+            .await?;
         let peers = async || {
             listen::peers(config, transport, starting.service(), starting.lifelines(), handler).await
         };

@@ -4,12 +4,14 @@
 //! vipd waits instead of exiting, so that it logs the cause once, and starts as soon as the resource is there.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use vipd_api::advice::CANNOT_START;
+use vipd_config::file::Version;
 use vipd_config::{ConfigError, Mistake, Reason};
 use vipd_net::NetError;
 use vipd_node::rpc::listen::ListenError;
@@ -18,6 +20,8 @@ use vipd_raft::store::{Store, StoreError};
 use vipd_transport::conn::socket::SocketError;
 use vipd_transport::tls::LoadError;
 use vipd_vpc::imds::ImdsError;
+
+use super::phases::StartOver;
 
 /// The interval between retries.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -102,33 +106,50 @@ fn appear<T, E: MissingFile>(
     }
 }
 
-/// Repeats `attempt` while the host lacks something, if systemd has started vipd. `on_lack` learns what that is.
-pub async fn for_host<T>(
-    systemd: &Systemd,
-    on_lack: impl Fn(Option<String>),
-    attempt: impl AsyncFn() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let deadline = Instant::now() + HOST_WAIT;
-    let mut known_lack = None;
-    loop {
-        let error = match attempt().await {
-            Err(error) if is_lack_of_the_host(&error) && is_under_systemd() => error,
-            outcome => {
-                on_lack(None);
-                return outcome;
+/// The wait for what the host lacks. All steps of a start share its time.
+pub struct HostWait {
+    systemd: Systemd,
+    deadline: Instant,
+    config: PathBuf,
+    config_version: Option<Version>,
+}
+
+impl HostWait {
+    pub fn begin(systemd: Systemd, config: PathBuf) -> Self {
+        Self { systemd, deadline: Instant::now() + HOST_WAIT, config_version: Version::of(&config), config }
+    }
+
+    /// Repeats `attempt` while the host lacks something, if systemd has started vipd. `on_lack` learns what that is.
+    pub async fn repeat<T>(
+        &self,
+        on_lack: impl Fn(Option<String>),
+        attempt: impl AsyncFn() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut known_lack = None;
+        loop {
+            let error = match attempt().await {
+                Err(error) if is_lack_of_the_host(&error) && is_under_systemd() => error,
+                outcome => {
+                    on_lack(None);
+                    return outcome;
+                }
+            };
+            // The operator may have corrected the file instead. Their `systemctl start` then joins this start, which must not fail.
+            if Version::of(&self.config) != self.config_version {
+                return Err(StartOver.into());
             }
-        };
-        let lack = format!("{error:#}");
-        if known_lack.as_ref() != Some(&lack) {
-            tracing::error!("{lack}; vipd tries again twice a second");
-            systemd.status(&format!("{CANNOT_START}{lack}")).await;
-            on_lack(Some(format!("waits for its host: {lack}")));
-            known_lack = Some(lack);
+            let lack = format!("{error:#}");
+            if known_lack.as_ref() != Some(&lack) {
+                tracing::error!("{lack}; vipd tries again twice a second");
+                self.systemd.status(&format!("{CANNOT_START}{lack}")).await;
+                on_lack(Some(format!("waits for its host: {lack}")));
+                known_lack = Some(lack);
+            }
+            if Instant::now() >= self.deadline {
+                return Err(error);
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
         }
-        if Instant::now() >= deadline {
-            return Err(error);
-        }
-        tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 

@@ -3,7 +3,6 @@
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::layer::util::{Identity, Stack};
@@ -125,34 +124,33 @@ fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
     panic!("the {port} port is no longer served: {served:?}");
 }
 
-/// Serves the operators' unix socket and TCP port, with gRPC's health and reflection services. The socket comes first, so that
-/// `vipctl` can say why a port is not open yet.
-pub async fn operators(
-    config: &Config,
-    transport: &Transport,
-    handler: AdminHandler,
-) -> Result<(), ListenError> {
-    let routes = routes(handler.clone()).await?;
-    // If the port fails, dropping this set closes the socket, so that the caller can try again.
-    let mut socket_server = JoinSet::new();
-    if let Some(path) = &config.admin_socket {
-        let routes = routes.clone();
-        let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
-        let listener = authenticator.listen(path, config.admin_group.as_deref())?;
-        socket_server.spawn(async move {
-            let calls = accept::local(listener, authenticator);
-            let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
-            panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
-        });
-    }
-    if let Some(address) = config.admin_listen {
-        serve_operators(bind::required("admin.listen", address, &handler).await?, transport, routes);
-    }
-    socket_server.detach_all();
+/// Serves `routes` on the operators' unix socket.
+pub fn operators_socket(config: &Config, routes: Routes) -> Result<(), ListenError> {
+    let Some(path) = &config.admin_socket else { return Ok(()) };
+    let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
+    let listener = authenticator.listen(path, config.admin_group.as_deref())?;
+    tokio::spawn(async move {
+        let calls = accept::local(listener, authenticator);
+        let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
+        panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
+    });
     Ok(())
 }
 
-/// The gRPC services for operators.
+/// Serves `routes` on the operators' TCP port. `handler` tells the operators why the port is not open yet.
+pub async fn operators_port(
+    config: &Config,
+    transport: &Transport,
+    routes: Routes,
+    handler: &AdminHandler,
+) -> Result<(), ListenError> {
+    if let Some(address) = config.admin_listen {
+        serve_operators(bind::required("admin.listen", address, handler).await?, transport, routes);
+    }
+    Ok(())
+}
+
+/// The gRPC services for operators, with gRPC's health and reflection services.
 pub async fn routes(handler: AdminHandler) -> Result<Routes, ListenError> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_serving::<proto::admin_server::AdminServer<admin::AdminService>>().await;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use crate::words::Line;
 use vipd_config::file::Version;
 use vipd_config::root::Root;
 use vipd_model::CheckIntervals;
-use vipd_runtime::background;
+use vipd_runtime::background::{self, Worker};
 
 /// The maximum number of HAProxy's configuration files, and their total size. Generators write some megabytes.
 pub const FILES_MAX: usize = 10_000;
@@ -61,6 +61,9 @@ pub struct KnownFiles {
     /// Which of the files and directories has changed last, and when.
     pub last_change: Option<(SystemTime, String)>,
 }
+
+/// Smaller files take too little memory to be worth a lasting thread.
+const LARGE_BYTES: u64 = 64 << 10;
 
 /// A result, with all that it depends on.
 type Recent = (Launch, Vec<Option<Version>>, Arc<Files>);
@@ -144,7 +147,7 @@ fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
     }
     // The former result goes first, so that the new one can reuse its memory.
     recent.retain(|(known, ..)| known.arguments != launch.arguments);
-    let files = Arc::new(parse(root, &launch, &versions));
+    let files = Arc::new(parse_on_worker(root, &launch, &versions));
     if !files.has_passing_error && versions.iter().flatten().all(|version| version.is_settled()) {
         if recent.len() == RECENT_MAX {
             recent.pop_front();
@@ -158,9 +161,24 @@ fn versions(root: &Root, launch: &Launch) -> Vec<Option<Version>> {
     launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect()
 }
 
+fn total_bytes(versions: &[Option<Version>]) -> u64 {
+    versions.iter().flatten().map(|version| version.bytes).sum()
+}
+
+/// Parses large files always on the same thread, so that each result reuses the memory of the one before.
+fn parse_on_worker(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
+    static WORKER: LazyLock<Worker> = LazyLock::new(Worker::default);
+    if total_bytes(versions) >= LARGE_BYTES {
+        let (root, launch, versions) = (root.clone(), launch.clone(), versions.to_vec());
+        if let Some(files) = WORKER.run_blocking(move || parse(&root, &launch, &versions)) {
+            return files;
+        }
+    }
+    parse(root, launch, versions)
+}
+
 fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
-    let bytes: u64 = versions.iter().flatten().map(|version| version.bytes).sum();
-    if bytes > BYTES_MAX || launch.files.len() > FILES_MAX {
+    if total_bytes(versions) > BYTES_MAX || launch.files.len() > FILES_MAX {
         let unread = launch.files.iter().map(|file| Root::shown(file)).collect();
         return Files { unread, is_too_large: true, ..Files::default() };
     }

@@ -38,7 +38,6 @@ mod socket;
 mod stat;
 mod tcp;
 mod traffic;
-mod worker;
 
 #[cfg(debug_assertions)]
 pub use socket::fuzz;

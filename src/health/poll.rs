@@ -20,7 +20,7 @@ use super::proxies::{Reader, Reading};
 use super::query::{self, Response};
 use super::servers::{Servers, ServersParser};
 use super::stat::{Info, Overview, OverviewParser};
-use super::worker::Worker;
+use vipd_runtime::background::Worker;
 
 const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 

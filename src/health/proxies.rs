@@ -15,9 +15,9 @@ use super::query;
 use super::servers::Servers;
 use super::stat::{Info, Overview, OverviewParser, Proxy};
 use super::traffic::{self, Meter};
-use super::worker::Worker;
 use vipd_config::HealthConfig;
 use vipd_model::{Backends, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX};
+use vipd_runtime::background::Worker;
 
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::stat::{Info, InfoParser, Parser, parse};
-use super::worker::Worker;
+use vipd_runtime::background::Worker;
 
 /// The maximum size of a response. A server's row has 250 to 500 bytes.
 pub(super) const RESPONSE_MAX: usize = 128 << 20;

@@ -1,12 +1,16 @@
 //! Runs long computations without vipd's real-time priority, so that they take the processor neither from HAProxy nor from a
 //! heartbeat.
 
+mod worker;
+
 use std::io;
 use std::thread;
 
 use thread_priority::{
     NormalThreadSchedulePolicy, ThreadPriority, ThreadPriorityValue, ThreadSchedulePolicy,
 };
+
+pub use self::worker::Worker;
 
 /// The value on the scale of `thread_priority` that stands for a nice value of 0.
 const ORDINARY_PRIORITY: u8 = 47;

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::Sample;
 use crate::query;
 use crate::stat::{CsvTable, Parser, Server};
-use crate::worker::Worker;
 use vipd_model::ServerCount;
+use vipd_runtime::background::Worker;
 
 /// The pause between two counts doubles from the first of these to the second. It starts over once no count has been needed for
 /// as long as the second.

@@ -124,6 +124,7 @@ async fn status_names_what_is_wrong() {
             target: None,
             state: "missing".into(),
             in_sync: false,
+            is_overdue: true,
             error: "UnauthorizedOperation: ec2:ReplaceRoute".into(),
             ..status.vips[0].routes[1].clone()
         };

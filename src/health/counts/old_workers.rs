@@ -10,8 +10,11 @@ use tokio::time::Instant;
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// The pause is at least this multiple of the time that the count took, which limits the load to 0.2 % of a core.
+/// The pause is at least this multiple of the time that the count took, which keeps the load at 0.2 % of a core.
 const PAUSE_FACTOR: u32 = 500;
+
+/// On a busy host a count mostly waits for a core, which must not leave an outdated figure for minutes.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// The two counts are a moment apart. Under load, a single difference of zero may therefore hide a few connections.
 const EMPTY_COUNTS_MAX: u32 = 3;
@@ -37,7 +40,8 @@ impl OldWorkers {
     pub(super) fn note(&mut self, during: Range<Instant>, on_host: Option<u64>, of_newest: u64) {
         self.connections = on_host.unwrap_or(0).saturating_sub(of_newest);
         self.empty_counts = if self.connections == 0 { self.empty_counts + 1 } else { 0 };
-        self.pause_until = Some(during.end + PAUSE_MIN.max((during.end - during.start) * PAUSE_FACTOR));
+        self.pause_until =
+            Some(during.end + ((during.end - during.start) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
@@ -69,6 +73,7 @@ mod tests {
 
     #[test]
     fn slow_counts_are_rare() {
-        assert_eq!(counted_at(Duration::from_millis(100), |_| 50_000), [0, 51]);
+        assert_eq!(counted_at(Duration::from_millis(20), |_| 50_000), [0, 11, 22, 33, 44, 55]);
+        assert_eq!(counted_at(Duration::from_secs(1), |_| 50_000), [0, 16, 32, 48]);
     }
 }

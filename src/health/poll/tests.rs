@@ -115,9 +115,11 @@ async fn a_large_table_is_read_whole_or_not_believed() {
         (1, PASSED.trim_end(), false, false),
         (130 << 10, PASSED, false, true),
     ] {
+        // Making the table can take longer than vipd waits for it.
+        let rest = other_servers(kibibytes) + end;
         let mut bench = Bench::new();
         bench.read(NEW, UP).await;
-        bench.end_table(&(other_servers(kibibytes) + end)).await;
+        bench.end_table(&rest).await;
         // The second reading has no new table.
         for _ in 0..2 {
             let attempt = bench.attempt(NEW, UP).await;

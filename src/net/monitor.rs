@@ -1,6 +1,7 @@
 //! Notifications of changes in the kernel's network settings. A notification only says that it is time to list the
 //! settings again.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use tokio::time::{Instant, sleep_until};
 
 use super::NetError;
@@ -52,6 +54,14 @@ pub fn subscribe_if(
     groups: &[MulticastGroup],
     matters: impl Fn(&RouteNetlinkMessage) -> bool + Send + 'static,
 ) -> Result<Monitor, NetError> {
+    let notify = move |message: Option<_>| ready(message.as_ref().is_none_or(&matters).then_some(()));
+    Ok(Box::pin(messages(groups)?.filter_map(notify)))
+}
+
+/// `None` stands for lost messages.
+type Messages = Pin<Box<dyn Stream<Item = Option<RouteNetlinkMessage>> + Send>>;
+
+fn messages(groups: &[MulticastGroup]) -> Result<Messages, NetError> {
     let (mut connection, handle, mut messages) =
         rtnetlink::new_multicast_connection(groups).map_err(NetError::Socket)?;
     let all = stream::poll_fn(move |cx| {
@@ -59,54 +69,68 @@ pub fn subscribe_if(
         let _ = &handle;
         let broken = connection.poll_unpin(cx).is_ready();
         match messages.poll_next_unpin(cx) {
-            Poll::Ready(message) => Poll::Ready(message),
             Poll::Pending if broken => Poll::Ready(None),
-            Poll::Pending => Poll::Pending,
+            next => next,
         }
     });
-    Ok(Box::pin(all.filter_map(move |received| {
-        let is_skipped = match received.map(|(message, _)| message.payload) {
-            Ok(NetlinkPayload::InnerMessage(message)) => !matters(&message),
-            Ok(_) | Err(_) => false,
-        };
-        std::future::ready((!is_skipped).then_some(()))
+    Ok(Box::pin(all.map(|received| match received.ok()?.0.payload {
+        NetlinkPayload::InnerMessage(message) => Some(message),
+        _ => None,
     })))
 }
 
 /// The changes of all interfaces, for a task that has to list them all after each.
 pub struct LinkChanges {
-    monitor: Monitor,
+    messages: Messages,
+    /// A change waits for the end of the pause.
+    has_change: bool,
     paused_until: Instant,
-    last_listing: Duration,
 }
 
 impl LinkChanges {
     pub fn subscribe() -> Result<Self, NetError> {
-        Ok(Self {
-            monitor: subscribe(&[MulticastGroup::Link])?,
-            paused_until: Instant::now(),
-            last_listing: Duration::ZERO,
-        })
+        Ok(Self::of(messages(&[MulticastGroup::Link])?))
     }
 
-    /// Notes a listing that `began` at that time, and has just ended. The quicker of the last two decides, because one may have
-    /// included a repair.
+    fn of(messages: Messages) -> Self {
+        Self { messages, has_change: false, paused_until: Instant::now() }
+    }
+
+    /// Notes a listing that `began` at that time, and has just ended.
     pub fn on_listed(&mut self, began: Instant) {
-        let before = std::mem::replace(&mut self.last_listing, began.elapsed());
-        self.paused_until =
-            Instant::now() + LINK_PAUSE_MAX.min(before.min(self.last_listing) * LINK_PAUSE_FACTOR);
+        self.paused_until = Instant::now() + LINK_PAUSE_MAX.min(began.elapsed() * LINK_PAUSE_FACTOR);
     }
 
-    /// Waits for a change, and until the pause has ended. Returns false if the socket has failed. Cancel-safe.
+    /// Waits for a change, and until the pause has ended. A tunnel's change does not wait, because the relay may have to repair
+    /// it. Returns false if the socket has failed. Cancel-safe.
     pub async fn next(&mut self) -> bool {
-        sleep_until(self.paused_until).await;
-        self.monitor.next().await.is_some()
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(self.paused_until), if self.has_change => return true,
+                message = self.messages.next() => match message {
+                    Some(Some(message)) if is_about_tunnel(&message) => return true,
+                    Some(_) => self.has_change = true,
+                    None => return false,
+                },
+            }
+        }
     }
 
-    /// See [`sweep`].
+    /// Discards the changes so far, because the next listing shows them.
     pub fn sweep(&mut self) {
-        sweep(&mut self.monitor);
+        self.has_change = false;
+        sweep(&mut self.messages);
     }
+}
+
+fn is_about_tunnel(message: &RouteNetlinkMessage) -> bool {
+    let (RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link)) = message else {
+        return false;
+    };
+    link.attributes.iter().any(|attribute| {
+        matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.contains(&LinkInfo::Kind(InfoKind::Vxlan)))
+    })
 }
 
 /// Waits up to `wait` for a change notification. Returns false if the monitor socket has failed.
@@ -122,9 +146,9 @@ pub async fn wait_for_change(monitor: &mut Monitor, wait: Duration) -> bool {
 }
 
 /// Discards the queued notifications. They are redundant, because the next listing reads the current state.
-pub fn sweep(monitor: &mut Monitor) {
+fn sweep(monitor: &mut (impl Stream + Unpin)) {
     for _ in 0..SWEEP {
-        if !matches!(monitor.next().now_or_never(), Some(Some(()))) {
+        if !matches!(monitor.next().now_or_never(), Some(Some(_))) {
             break;
         }
     }
@@ -132,17 +156,22 @@ pub fn sweep(monitor: &mut Monitor) {
 
 #[cfg(test)]
 mod tests {
+    use rtnetlink::packet_route::link::LinkMessage;
+
     use super::*;
 
-    /// The interfaces change without a break. Returns how often they are listed in ten seconds.
-    async fn listings(each_takes: Duration) -> u32 {
-        let mut links = LinkChanges {
-            monitor: Box::pin(stream::repeat(())),
-            paused_until: Instant::now(),
-            last_listing: each_takes,
-        };
+    /// An interface of this kind changes every millisecond. Returns how often the interfaces are listed in ten seconds.
+    async fn listings(kind: InfoKind, each_takes: Duration) -> u32 {
+        let mut link = LinkMessage::default();
+        link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)]));
+        let changes = stream::repeat(Some(RouteNetlinkMessage::DelLink(link))).then(async |message| {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            message
+        });
+        let mut links = LinkChanges::of(Box::pin(changes));
         let (end, mut count) = (Instant::now() + Duration::from_secs(10), 0);
         while links.next().await && Instant::now() < end {
+            links.sweep();
             let began = Instant::now();
             tokio::time::advance(each_takes).await;
             links.on_listed(began);
@@ -152,8 +181,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn changing_interfaces_take_a_twentieth_of_the_time() {
-        assert_eq!(listings(Duration::from_millis(25)).await, 20);
-        assert_eq!(listings(Duration::from_secs(3)).await, 2, "a stall prolongs the pause only to its limit");
+    async fn containers_take_a_twentieth_of_the_time() {
+        assert_eq!(listings(InfoKind::Veth, Duration::from_millis(25)).await, 20);
+        let stalled = listings(InfoKind::Veth, Duration::from_secs(3)).await;
+        assert_eq!(stalled, 2, "a stall prolongs the pause only to its limit");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_tunnel_does_not_wait() {
+        assert!(listings(InfoKind::Vxlan, Duration::from_millis(25)).await > 300);
     }
 }

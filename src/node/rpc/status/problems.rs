@@ -283,14 +283,21 @@ impl View<'_> {
             // the fault may be on our side: the local member may be cut off.
             return problem.with_remark("replace no host yet, because only this one might be cut off");
         }
+        let name = &m.name;
         let replace = if self.config.is_set_up_by_init {
-            format!("vipctl init {}=ADDRESS", m.name)
+            format!(
+                "replace it with vipctl init {name}=ADDRESS and apply.sh; the old address needs other steps \
+                 (MAINTENANCE.md, \"Replace a host\")"
+            )
         } else {
-            format!("vipctl member replace {} --peer HOST:PORT", m.name)
+            format!(
+                "a new one with the same address and files joins by itself; at another address: vipctl member \
+                 replace {name} --peer HOST:PORT"
+            )
         };
-        problem.with_remedy("systemctl status vipd there").with_remark(format!(
-            "if the host is lost, a new one at the same address joins by itself; at another address: {replace}"
-        ))
+        problem
+            .with_remedy("systemctl status vipd there")
+            .with_remark(format!("if the host is lost, {replace}"))
     }
 
     /// Builds the problem for a member that sends reports but does not acknowledge the leader's messages. The problem

@@ -924,3 +924,23 @@ fn a_silent_member_without_routes_holds_longer() {
         assert_eq!(holders.contains(&name("b")), holds, "drained: {is_drained}, silent for {silence} ms");
     }
 }
+
+/// The leader has restarted, so it has no report from b. Only the probes tell a lost host from one that starts too.
+#[test]
+fn an_unreported_member_is_awaited_unless_its_ports_are_closed() {
+    for (is_open, expected) in [(true, "abc"), (false, "aac")] {
+        let known = World::in_zones();
+        let mut w = World::restarted_without(&["b"], zonal);
+        (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+        // Any entry gives the engine the ledger.
+        w.apply(Term(1), &Command::Resume);
+        let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
+        let of_b = Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() };
+        w.event(Event::Probed(ProbeView { ports: [(name("b"), of_b)].into(), ..ProbeView::default() }));
+        w.run(secs(1));
+        w.reports("c", |_| {});
+        w.lead(2);
+        w.run_with(&[C], ms(1_500));
+        assert_eq!(w.targets(), expected);
+    }
+}

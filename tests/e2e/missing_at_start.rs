@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use crate::harness::config::VALID_CONFIG;
@@ -87,12 +87,7 @@ fn a_start_goes_on_once_the_host_has_the_port() {
     let port = "0.0.0.0:7401";
     lab.ok(&["stop", member, "--only", "vipd"]);
     let squatter = lab.in_namespace(member, || std::net::TcpListener::bind(port).unwrap());
-    let manager = lab.dir.join("notify");
-    let _notices = UnixDatagram::bind(&manager).unwrap();
-    let config = lab.dir.join(member).join("vipd.toml");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
-    command.arg("--config").arg(config).env("NOTIFY_SOCKET", &manager).stderr(Stdio::null());
-    let mut vipd = lab.in_namespace(member, || command.spawn().unwrap());
+    let (mut vipd, _notices) = start_as_systemd_does(&lab, member);
     let says = |words: &str| {
         let answer = lab.vipctl(member, &["history"]);
         let said = text(&answer.stdout) + &text(&answer.stderr);
@@ -107,6 +102,43 @@ fn a_start_goes_on_once_the_host_has_the_port() {
     );
     vipd.kill().unwrap();
     vipd.wait().unwrap();
+}
+
+/// The revocation is only in the data directory, whose volume is mounted after vipd has started.
+#[test]
+fn a_late_data_directory_keeps_its_revocations() {
+    let lab = Lab::up("latevolume");
+    lab.steady();
+    let list = lab.give_own_file("az-a", "crl.pem");
+    lab.certs(&["revoke", "operator", "lab"]);
+    std::fs::copy(lab.ca_copy().join("crl.pem"), &list).unwrap();
+    let data = lab.dir.join("az-c/data");
+    let history = || std::fs::read(data.join("revocation-history.pem")).ok();
+    let before = history();
+    lab.reload("az-a");
+    until("az-c has saved the list", BOUND, || holds(history() != before, String::new));
+    lab.ok(&["stop", "all", "--only", "vipd"]);
+
+    let (unmounted, volume) = (lab.dir.join("unmounted"), lab.dir.join("volume"));
+    std::fs::rename(&data, &unmounted).unwrap();
+    std::os::unix::fs::symlink(&volume, &data).unwrap();
+    let (mut vipd, notices) = start_as_systemd_does(&lab, "az-c");
+    notices.recv(&mut [0; 1024]).unwrap();
+    std::fs::rename(&unmounted, &volume).unwrap();
+    until("az-c refuses the operator", BOUND, || lab.refuses_operator("az-c"));
+    vipd.kill().unwrap();
+    vipd.wait().unwrap();
+}
+
+/// Returns the member's vipd, and the socket that receives its notices.
+fn start_as_systemd_does(lab: &Lab, member: &str) -> (Child, UnixDatagram) {
+    let manager = lab.dir.join("notify");
+    let notices = UnixDatagram::bind(&manager).unwrap();
+    notices.set_read_timeout(Some(BOUND)).unwrap();
+    let config = lab.dir.join(member).join("vipd.toml");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
+    command.arg("--config").arg(config).env("NOTIFY_SOCKET", &manager).stderr(Stdio::null());
+    (lab.in_namespace(member, || command.spawn().unwrap()), notices)
 }
 
 /// cloud-init writes the file after the package has started vipd.

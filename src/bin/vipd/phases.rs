@@ -1,6 +1,7 @@
 //! The daemon's lifecycle: it opens the store, starts its listeners, finds its cluster, and serves until it is stopped.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +46,7 @@ use super::place::{self, InsideTheVpc};
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
 /// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
-/// `wait.rs` uses it too, to read a corrected configuration.
+/// A start that has waited uses it too, to read a corrected configuration or a late data directory.
 #[derive(Debug, thiserror::Error)]
 #[error("this member starts over with an empty log")]
 pub struct StartOver;
@@ -72,11 +73,18 @@ pub async fn run(
     let systemd = Systemd::of_environment();
 
     let host_wait = wait::HostWait::begin(systemd.clone(), path.clone());
-    let opening = host_wait.repeat(drop, async || {
+    let has_waited = Cell::new(false);
+    let on_lack = |lack: Option<String>| has_waited.set(has_waited.get() || lack.is_some());
+    let opening = host_wait.repeat(on_lack, async || {
         may_configure()?;
         open_store(&config, &systemd, log_queue).await
     });
     let Some(store) = stop.unless_stopped(opening).await.transpose()? else { return Ok(()) };
+    if has_waited.get() {
+        // `transport` looked for the revocation lists while the data directory was not usable. Saving its lists would
+        // overwrite those that it has missed.
+        return Err(StartOver.into());
+    }
     let (daemon, queues) = Daemon::new(config, transport, systemd, host_wait, log_queue)?;
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =

@@ -77,6 +77,10 @@ pub(crate) struct OutageWatch {
 impl OutageWatch {
     pub(crate) fn observe(&mut self, now: Now, observation: Observation, timeline: &Timeline) {
         let Observation { has_majority, leader, leader_silence, failure } = observation;
+        if has_majority && self.open.as_ref().is_some_and(|open| !open.has_majority) {
+            // That part may be struck out, so the next one has to begin with its own first sign.
+            self.end_part(now.wall, timeline);
+        }
         match failure {
             Some(failure) => self.on_failure(now, failure, has_majority, timeline),
             None => self.end_part(now.wall, timeline),

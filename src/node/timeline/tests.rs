@@ -156,6 +156,21 @@ fn the_suspicion_of_a_member_that_was_cut_off_is_struck_out() {
     assert_eq!([a.outages(), b.outages()], [[""; 0]; 2]);
 }
 
+/// b has lacked the majority for so long that it has made a record. For c that was an election, so c strikes the record out.
+#[test]
+fn a_slow_election_leaves_the_beginning_of_an_outage() {
+    let (mut b, mut c) = (member("b", 0), member("c", 0));
+    b.sees(0..10, Role::FollowerOf("a"), None);
+    b.sees(10..14, Role::Alone, Some("silent"));
+    b.looks(14_000, Role::Leader, Some("denied"), Time::from_millis(10_000));
+    c.sees(0..12, Role::FollowerOf("a"), None);
+    c.sees(14..20, Role::FollowerOf("b"), None);
+    b.sees(15..20, Role::Leader, Some("denied"));
+    b.meets(&c);
+    c.sees(20..21, Role::FollowerOf("b"), None);
+    assert_eq!(c.outages(), ["10.. denied"]);
+}
+
 #[test]
 fn an_outage_without_a_majority_stays() {
     let (mut frozen, mut survivor, mut rebooted) = (member("a", 0), member("b", 0), member("c", 60));

@@ -206,6 +206,16 @@ impl Declared {
         self.iter().filter(|entry| entry.state.is_lacking())
     }
 
+    /// The parts that the member lacks, and that work in `other`. Both lists are sorted, so one pass over each finds them.
+    pub fn lacking_unlike(&self, other: &Self) -> impl Iterator<Item = &Part> {
+        let mut working =
+            other.iter().filter(|entry| entry.state.works()).map(|entry| &entry.part).peekable();
+        self.lacking().map(|entry| &entry.part).filter(move |part| {
+            while working.next_if(|candidate| candidate < part).is_some() {}
+            working.peek() == Some(part)
+        })
+    }
+
     /// The parts that the member lacks for the reason `lack`.
     pub fn lacking_for(&self, lack: Lack) -> impl Iterator<Item = &Part> {
         self.iter().filter(move |entry| entry.state == PartState::Lacking(lack)).map(|entry| &entry.part)

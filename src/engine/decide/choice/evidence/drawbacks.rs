@@ -236,12 +236,12 @@ impl Members<'_> {
     /// A part that works nowhere is left out, because it says nothing about where the clients are best off.
     fn lacking(&self, member: &MemberState<'_>, missing_ports: PortSet) -> BTreeMap<Part, bool> {
         let Some(declared) = member.declared() else { return BTreeMap::new() };
-        let works_somewhere =
-            |part: &Part| self.iter().filter_map(MemberState::declared).any(|list| list.state(part).works());
-        let listed = declared.lacking().map(|entry| entry.part.clone()).filter(works_somewhere);
+        let lists = self.iter().filter_map(MemberState::declared);
+        let listed = lists.flat_map(|other| declared.lacking_unlike(other)).cloned();
         // The probes find a closed port seconds before its member lists it.
         let closed = missing_ports.iter().map(Part::Port).filter(|port| declared.get(port).is_some());
-        listed.chain(closed).map(|part| (part.clone(), self.is_expected(&part))).collect()
+        let parts: BTreeSet<Part> = listed.chain(closed).collect();
+        parts.into_iter().map(|part| (part.clone(), self.is_expected(&part))).collect()
     }
 
     /// Reads the probes themselves. The member's own finding on its ports comes seconds later, is lost when its vipd restarts,

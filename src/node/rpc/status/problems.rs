@@ -286,13 +286,13 @@ impl View<'_> {
         let name = &m.name;
         let replace = if self.config.is_set_up_by_init {
             format!(
-                "replace it with vipctl init {name}=ADDRESS and apply.sh; the old address needs other steps \
-                 (MAINTENANCE.md, \"Replace a host\")"
+                "replace it: run vipctl init {name}=ADDRESS and apply.sh; a new host with the old address needs \
+                 other steps (MAINTENANCE.md, \"Replace a host\")"
             )
         } else {
             format!(
-                "a new one with the same address and files joins by itself; at another address: vipctl member \
-                 replace {name} --peer HOST:PORT"
+                "a new one with the same address, vipd.toml and TLS files joins by itself; at another address: \
+                 vipctl member replace {name} --peer HOST:PORT"
             )
         };
         problem

@@ -69,6 +69,20 @@ pub async fn run(
         tracing::warn!(%error, "the memory is not locked: pages may have to be read back");
     }
     let mut stop = StopSignals::new()?;
+    match start_and_serve(path, config, transport, log, log_queue, &mut stop).await {
+        Err(error) if error.is::<StartOver>() => start_over(&mut stop).await,
+        ended => ended,
+    }
+}
+
+async fn start_and_serve(
+    path: PathBuf,
+    config: Config,
+    transport: Transport,
+    log: log::Filter,
+    log_queue: &log::Queue,
+    stop: &mut StopSignals,
+) -> anyhow::Result<()> {
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     let systemd = Systemd::of_environment();
 
@@ -122,7 +136,7 @@ pub async fn run(
         is_reload_pending,
         daemon.systemd.clone(),
     ));
-    daemon.serve(queues, host, found, unmanaged, &path, &mut stop).await
+    daemon.serve(queues, host, found, unmanaged, &path, stop).await
 }
 
 /// The signals that stop vipd: SIGTERM, SIGINT for a restart, and SIGPWR if the host is shutting down.
@@ -516,7 +530,11 @@ impl Daemon {
         let what = tokio::select! {
             ended = &mut running => return ended.context("the driver ended"),
             why = raft_ended => anyhow::bail!("Raft ended: {}", why.unwrap_or_else(|e| e.to_string())),
-            () = abandoned => return start_over(signals, &self.log_queue).await,
+            () = abandoned => {
+                tracing::warn!("{StartOver}");
+                self.log_queue.wait_until_written();
+                return Err(StartOver.into());
+            }
             what = signals.received() => what,
         };
         self.systemd.stopping().await;
@@ -539,9 +557,7 @@ impl Daemon {
 
 /// Returns the `StartOver` error, which restarts vipd. If a stop signal is pending, returns `Ok` instead so that vipd
 /// exits, because the signal would be lost in a restart.
-async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow::Result<()> {
-    tracing::warn!("{StartOver}");
-    log_queue.wait_until_written();
+async fn start_over(signals: &mut StopSignals) -> anyhow::Result<()> {
     vipd_runtime::fault!(wait "start.over");
     StopSignals::exit_at_once()?;
     if signals.unless_stopped(tokio::time::sleep(SIGNAL_DELIVERY)).await.is_none() {

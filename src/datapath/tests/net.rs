@@ -306,7 +306,9 @@ fn fault_75_an_interface_that_goes_is_noticed_and_one_that_returns_serves() {
         shows(&mut shown, &[a, b]).await;
         ip("link del vip0");
         shows(&mut shown, &[]).await;
-        assert!(!addresses.has_interface());
+        // A listing that was under way finds the interface, and then no address. The next one finds neither.
+        let mut interface = addresses.watch_interface();
+        timeout(BOUND, interface.wait_for(|is_there| !is_there)).await.unwrap().unwrap();
         assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NoInterface(_))));
         addresses.remove(a, drop).await.unwrap();
         ip("link add vip0 type veth peer name vip1");

@@ -2,7 +2,8 @@
 //!
 //! The frontends and backends are read every time, and the servers only if [`Reader`] needs them. A small table of servers is part of
 //! its reading. A large one can take seconds, but the members compare their backends on the assumption that each reads them once
-//! a second. So a large table is fetched beside the readings, which use the latest one of the same process.
+//! a second. So a large table is fetched beside the readings, which use the latest one of the same process. Only a process's
+//! first reading waits a moment for it.
 
 #[cfg(test)]
 mod tests;
@@ -12,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, timeout};
 
 use super::load::{self, Load};
 use super::proxies::{Reader, Reading};
@@ -26,6 +27,10 @@ const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 
 /// How long a large table is used if no newer one arrives. This is about twice the pause after the largest table.
 const TABLE_MEMORY: Duration = Duration::from_secs(30);
+
+/// How long a process's first reading waits for a large table. The next reload may replace that process before its second reading,
+/// and no backend would ever count as checked.
+const FIRST_TABLE_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) struct Poller {
     path: PathBuf,
@@ -114,11 +119,8 @@ impl Poller {
         on_load: impl Fn(Load),
     ) -> Supplement {
         let without_servers = || Some(Snapshot { at: now, overview: Arc::clone(overview), servers: None });
-        let mut counters = None;
-        if let Some(Arrival { snapshot, is_too_large, .. }) = self.large.take_arrival(now) {
-            counters = Some(snapshot);
-            self.has_too_many_servers = is_too_large;
-        }
+        let fetched = self.large.fetching.try_join_next();
+        let mut counters = self.on_fetched(now, fetched);
         if !needs_servers {
             // The next need may have another cause, which this table knows nothing of.
             self.large.latest = None;
@@ -136,11 +138,26 @@ impl Poller {
                     return Supplement { servers: snapshot.servers.clone(), counters: Some(snapshot) };
                 }
                 self.large.fetching.spawn(table);
+                if self.large.is_first() {
+                    let fetched = timeout(FIRST_TABLE_WAIT, self.large.fetching.join_next()).await;
+                    counters = self.on_fetched(now, fetched.ok().flatten());
+                }
             } else {
                 counters = without_servers();
             }
         }
         Supplement { servers: self.large.latest(), counters }
+    }
+
+    /// Keeps the large table that has been `fetched`, if any, and returns its counters.
+    fn on_fetched(&mut self, now: Instant, fetched: Option<Result<Arrival, JoinError>>) -> Option<Snapshot> {
+        let Arrival { snapshot, is_too_large, pause } = fetched?.ok()?;
+        self.has_too_many_servers = is_too_large;
+        self.large.pause_until = Some(snapshot.at + pause);
+        if let Some(servers) = &snapshot.servers {
+            self.large.latest = Some((now, Arc::clone(servers)));
+        }
+        Some(snapshot)
     }
 }
 
@@ -191,13 +208,9 @@ impl LargeTables {
         !self.is_fetching() && self.pause_until.is_none_or(|until| now >= until)
     }
 
-    fn take_arrival(&mut self, now: Instant) -> Option<Arrival> {
-        let arrival = self.fetching.try_join_next()?.ok()?;
-        self.pause_until = Some(arrival.snapshot.at + arrival.pause);
-        if let Some(servers) = &arrival.snapshot.servers {
-            self.latest = Some((now, Arc::clone(servers)));
-        }
-        Some(arrival)
+    /// Returns true until a large table of this process has arrived.
+    fn is_first(&self) -> bool {
+        self.pause_until.is_none()
     }
 
     fn latest(&self) -> Option<Arc<Servers>> {

@@ -146,6 +146,25 @@ async fn backends_do_not_wait_for_a_large_table() {
     }
 }
 
+/// Each reading finds a new process. A busy machine can make some tables late, but not all.
+#[tokio::test]
+async fn constant_reloads_hide_no_backend() {
+    let mut bench = Bench::new();
+    let table =
+        format!("# {}\n{}{PASSED}", Server::COLUMNS.join(","), other_servers(query::SMALL_RESPONSE >> 10));
+    for pid in 1..50 {
+        let haproxy = async {
+            send_overview(&bench.listener, &format!("Pid: {pid}\nUptime_sec: 0"), UP).await;
+            accept(&bench.listener, SERVERS_COMMAND).await.write_all(table.as_bytes()).await.unwrap();
+        };
+        let ((), attempt) = tokio::join!(haproxy, bench.poller.read(drop));
+        if attempt.reading.unwrap().down.backends.unchecked.is_empty() {
+            return;
+        }
+    }
+    panic!("no reading has used its own table");
+}
+
 #[tokio::test]
 async fn only_the_servers_pause_after_a_large_table() {
     let mut bench = Bench::new();

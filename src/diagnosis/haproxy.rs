@@ -53,7 +53,7 @@ pub fn bind_for_ports(
     let Files { config, unread, .. } = &*files::read(root);
     let knows_all_binds = unread.is_empty() && !config.has_unknown_binds;
     let judge = |vip: &Vip| {
-        let listeners = Listeners::new(*vip, vips, config.binds(), network);
+        let listeners = Listeners::new(*vip, vips, config.service_binds(service_ports), network);
         let is_refused = listeners.is_refused(service_ports, knows_all_binds);
         let nonlocal_bind = binds_foreign_addresses(root, *vip);
         let found = listeners.judge(nonlocal_bind, service_ports, is_refused, knows_all_binds);
@@ -65,7 +65,10 @@ pub fn bind_for_ports(
 /// Returns the ports on which this member would serve clients, grouped by VIP.
 pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto::ServicePort> {
     let files = files::read(root);
-    vips.iter().flat_map(|vip| Listeners::new(*vip, vips, files.config.binds(), network).ports()).collect()
+    let undeclared = BTreeSet::new();
+    let ports =
+        |vip: &Vip| Listeners::new(*vip, vips, files.config.service_binds(&undeclared), network).ports();
+    vips.iter().flat_map(ports).collect()
 }
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.

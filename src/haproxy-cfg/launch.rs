@@ -49,7 +49,7 @@ impl Launch {
     }
 }
 
-/// If `-f` names a directory, HAProxy reads the .cfg files in it that are not hidden (management guide, "-f"). A directory that
+/// If `-f` names a directory, HAProxy reads the .cfg files in it that are not hidden, and no subdirectory (management guide, "-f"). A directory that
 /// vipd may not list stands for itself, so that it counts as unread.
 fn files_behind(root: &Root, argument: &str) -> Vec<String> {
     if !root.can_list(argument) {
@@ -57,7 +57,7 @@ fn files_behind(root: &Root, argument: &str) -> Vec<String> {
     }
     let names =
         root.names(argument).into_iter().filter(|name| name.ends_with(".cfg") && !name.starts_with('.'));
-    names.map(|name| format!("{argument}/{name}")).collect()
+    names.map(|name| format!("{argument}/{name}")).filter(|path| !root.can_list(path)).collect()
 }
 
 /// Reads the command line and environment of the HAProxy processes in this network namespace. The newest comes first,

@@ -175,6 +175,13 @@ impl Config {
         self.frontends.iter().flat_map(|frontend| &frontend.binds).chain(&self.log_binds)
     }
 
+    /// The addresses on which HAProxy has to serve the VIP's clients. A `log-forward` section is often meant for the host alone, so
+    /// it counts only with one of the `declared` ports.
+    pub fn service_binds(&self, declared: &BTreeSet<u16>) -> impl Iterator<Item = &Bind> {
+        let log_binds = self.log_binds.iter().filter(|bind| declared.iter().any(|port| bind.has_port(*port)));
+        self.frontends.iter().flat_map(|frontend| &frontend.binds).chain(log_binds)
+    }
+
     /// Returns false only if a socket that listens on this TCP port cannot be HAProxy's.
     pub fn may_listen_on(&self, port: u16) -> bool {
         let mut all = self.binds().map(|bind| &bind.ports).chain(&self.control_ports);

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use crate::doubt::{Doubt, closed_part};
 use crate::words::Variables;
@@ -22,6 +22,9 @@ const DIRECTORIES: [&str; 5] = [
 
 /// systemd creates a link `invocation:UNIT` here when a unit starts, and removes it when the unit stops. A reload leaves it alone.
 const INVOCATIONS: &str = "run/systemd/units";
+
+/// How long after that an `ExecStartPre` may write a file of variables.
+const PREPARATION_MAX: Duration = Duration::from_secs(5);
 
 /// Where the packages keep HAProxy's variables. They are read if the unit does not tell.
 const USUAL_VARIABLE_FILES: [&str; 2] = ["etc/default/haproxy", "etc/sysconfig/haproxy"];
@@ -56,11 +59,21 @@ impl Unit {
             let text = sources.variables(file.trim_start_matches('-').trim_start_matches('/'));
             variables.extend(text.lines().filter(|line| !is_comment(line)).filter_map(assignment));
         }
-        let command = words(command, &variables);
+        let mut command = words(command, &variables);
+        if !is_haproxy {
+            // A shell splits the values of variables. A `--` ends the wrapper's own options, and names no files.
+            let split = command.iter().flat_map(|word| word.split_whitespace());
+            command = split.filter(|word| *word != "--").map(str::to_owned).collect();
+        }
+        let preparation =
+            if values(&text, "ExecStartPre").is_empty() { Duration::ZERO } else { PREPARATION_MAX };
         // A container's engine may be given `-f` too, with a path that is not this host's.
         let is_known = is_haproxy && !has_other_files(&text, &command);
-        let doubt =
-            if is_text_complete && !is_known { Some(Doubt::Guessed) } else { sources.doubt(path.as_deref()) };
+        let doubt = if is_text_complete && !is_known {
+            Some(Doubt::Guessed)
+        } else {
+            sources.doubt(path.as_deref(), preparation)
+        };
         Self { command, variables, doubt }
     }
 }
@@ -123,7 +136,8 @@ impl Sources<'_> {
         self.newest = self.newest.take().max(Some((written, Root::shown(path))));
     }
 
-    fn doubt(self, unit: Option<&str>) -> Option<Doubt> {
+    /// A file that was written within `preparation` after the start of `unit` is in force.
+    fn doubt(self, unit: Option<&str>, preparation: Duration) -> Option<Doubt> {
         if !self.closed.is_empty() {
             return Some(Doubt::Closed(self.closed));
         }
@@ -140,7 +154,7 @@ impl Sources<'_> {
             return Some(Doubt::UnitStopped);
         };
         let (written, path) = self.newest?;
-        (written > started).then_some(Doubt::UnitChanged(path))
+        (written > started + preparation).then_some(Doubt::UnitChanged(path))
     }
 }
 

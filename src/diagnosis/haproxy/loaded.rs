@@ -136,7 +136,8 @@ pub fn remedy(doubt: &Doubt) -> String {
             )
         }
         Doubt::Unread(_) => {
-            "put an ordinary file there, outside /tmp, or correct the path in haproxy.service".to_owned()
+            "put an ordinary file there, outside /tmp, or correct the path in haproxy.service, without * or %"
+                .to_owned()
         }
         Doubt::TooLarge => BY_HAND.to_owned(),
     }

@@ -182,9 +182,19 @@ fn a_declared_port_of_another_process_needs_a_check() {
 #[test]
 fn a_syslog_port_is_haproxys_but_is_not_probed() {
     let host = haproxy_host("log-forward lines\n bind :514", &["0.0.0.0:514"]);
-    assert!(check_bind(&host).finding.contains("binds :514"), "{:?}", check_bind(&host));
     assert_eq!(haproxy::ports(&host.root()).unwrap().pop(), Some(514..=514));
     assert_eq!(haproxy::service_file(&host.root()).binds, []);
+}
+
+#[test]
+fn a_syslog_port_has_to_serve_the_vip_only_if_it_is_declared() {
+    let host =
+        haproxy_host("bind :80\nlog-forward lines\n bind 10.0.1.10:514", &["0.0.0.0:80", "10.0.1.10:514"]);
+    let level = |ports: &[u16]| {
+        haproxy::bind_for_ports(&host.root(), &host.1, &[vip()], &ports.iter().copied().collect())[0].level
+    };
+    assert_eq!([level(&[]), level(&[80])], [Level::Ok; 2]);
+    assert_ne!(level(&[80, 514]), Level::Ok);
 }
 
 #[test]

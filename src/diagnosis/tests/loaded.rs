@@ -153,6 +153,43 @@ fn the_unit_has_to_run_with_its_present_settings() {
     }
 }
 
+#[test]
+fn a_unit_may_write_its_own_variables_as_it_starts() {
+    for (lines, delay_s, is_known) in
+        [("ExecStartPre=/opt/zone", 2, true), ("ExecStartPre=/opt/zone", 600, false), ("", 2, false)]
+    {
+        let host = with_directory(debian(EXAMPLE)).with(DROP_IN, &format!("[Service]\n{lines}\n"));
+        std::fs::create_dir_all(host.path("run/systemd/units")).unwrap();
+        let link = host.path("run/systemd/units/invocation:haproxy.service");
+        symlink("0123abcd", &link).unwrap();
+        let written = link.symlink_metadata().unwrap().modified().unwrap() + Duration::from_secs(delay_s);
+        File::open(host.path(VARIABLES)).unwrap().set_modified(written).unwrap();
+        assert_eq!(after_reload(&host) == Loaded::Yes, is_known, "{lines} {delay_s}");
+    }
+}
+
+#[test]
+fn a_subdirectory_is_no_file_of_haproxy() {
+    let host = with_directory(debian(EXAMPLE)).with("etc/haproxy/conf.d/old.cfg/a.cfg", "backend old\n");
+    assert_eq!(after_reload(&host), Loaded::Yes);
+}
+
+#[test]
+fn a_wrapper_passes_its_files_on() {
+    for command in [
+        "/usr/bin/nice -n 1 -- /usr/sbin/haproxy -Ws -f /etc/haproxy/site.cfg",
+        "/bin/sh -c \"exec /usr/sbin/haproxy -Ws ${OPTIONS} \"",
+    ] {
+        let host = haproxy_host("bind :80", &[])
+            .with(UNIT, &format!("[Service]\nExecStart={command}\n"))
+            .with(VARIABLES, "OPTIONS=\"-f /etc/haproxy/site.cfg\"\n")
+            .with("usr/sbin/haproxy", "frontend program\n bind :82\n")
+            .with("etc/haproxy/site.cfg", "frontend site\n bind :81\n");
+        let ports = haproxy::ports(&host.root()).unwrap();
+        assert_eq!(Vec::from_iter(ports.into_iter().flatten()), [81], "{command}");
+    }
+}
+
 /// Runs `work` without root's right to read any file.
 fn unprivileged<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let run = || {

@@ -99,8 +99,10 @@ impl View<'_> {
     /// EC2 refuses.
     fn has_had_its_time(&self, key: &RouteKey) -> bool {
         let ledger = self.engine.ledger();
-        let first_try =
-            ledger.moves.iter().rev().take_while(|moved| !moved.in_sync).last().map(|moved| moved.at);
+        // While a table is absent, every move ends out of sync, so the earlier ones say nothing about this route.
+        let is_table_absent = self.engine.observed().is_some_and(|observed| !observed.absent.is_empty());
+        let tries = ledger.moves.iter().rev().take(if is_table_absent { 1 } else { usize::MAX });
+        let first_try = tries.take_while(|moved| !moved.in_sync).last().map(|moved| moved.at);
         let is_reassigned = ledger.assignment.unconfirmed.contains_key(&key.resource());
         let reassigned = ledger.assignment.history.back().filter(|_| is_reassigned).map(|entry| entry.at);
         match reassigned.max(first_try) {

@@ -398,4 +398,9 @@ fn a_route_is_overdue_half_a_minute_after_its_first_move() {
     ledger.moves.push_back(moved);
     scene.step(Event::Applied { ledger: ledger.into(), index: 10 });
     assert!(is_overdue(&scene), "the next owner's turn does not restart the wait");
+
+    let mut observed = ObservedRoutes::clone(scene.engine.observed().unwrap());
+    observed.absent.insert("rtb-0f".parse().unwrap());
+    scene.complete_read(Ok(observed));
+    assert!(!is_overdue(&scene), "the earlier move has only missed a deleted table");
 }

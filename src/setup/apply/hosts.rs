@@ -24,6 +24,9 @@ use crate::init::departures::Departure;
 use crate::init::directory::{AWS_SCRIPT, Directory};
 use crate::install::{CONFIGURATION, RECORD};
 
+/// How long a login may take, including ssh's questions to the user. ssh itself waits forever for a host that hangs.
+const LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// How long the login at a host that has left may take. Such a host is often terminated, and ssh would try for minutes.
 const FORMER_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,19 +84,23 @@ enum Daemon {
     Sees(View),
 }
 
+async fn log_in(address: Ipv4Addr, limit: Duration) -> Result<Remote, NoLogin> {
+    let login = tokio::time::timeout(limit, Remote::log_in(address)).await;
+    login.unwrap_or_else(|_| Err(NoLogin::Down("it has timed out".to_owned())))
+}
+
 impl Hosts {
     /// Logs in at one host after the other, because ssh may ask the user about a host's key.
     pub(super) async fn log_in(directory: &Directory, wanted: &Wanted) -> Self {
         let mut logins = BTreeMap::new();
         for host in wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)) {
-            logins.insert(host.address, Remote::log_in(host.address).await);
+            logins.insert(host.address, log_in(host.address, LOGIN_TIMEOUT).await);
         }
         let mut formers = Vec::new();
         for former in
             directory.recent_departures().into_iter().filter(|one| !wanted.skipped.contains(&one.name))
         {
-            let login = tokio::time::timeout(FORMER_LOGIN_TIMEOUT, Remote::log_in(former.address)).await;
-            let login = login.unwrap_or(Err(NoLogin::Down("it has timed out".to_owned())));
+            let login = log_in(former.address, FORMER_LOGIN_TIMEOUT).await;
             // A mistyped address may be that of another cluster's member, and that cluster may have the same name.
             if let (Ok(remote), Some((line, path))) = (&login, directory.mark_of_ca())
                 && remote.run(&["grep", "-qF", &line, &path], &[]).await.is_ok_and(|reply| !reply.is_ok())

@@ -115,7 +115,11 @@ impl Advice<'_> {
             ),
             Obstacle::StillNeeded { leaver, weak } => (
                 format!("{leaver} is not given up while {weak} is out of service"),
-                format!("repair {weak} or replace it, and run {}", self.command(&[])),
+                format!(
+                    "repair {weak} or replace it, and run {}{}",
+                    self.command(&[]),
+                    self.if_list_is_urgent()
+                ),
             ),
             Obstacle::NoKey(name) => (
                 format!(
@@ -128,12 +132,13 @@ impl Advice<'_> {
                 format!(
                     "run {} once {name} can get a new key. To lock it out now, run {}",
                     self.command(&[]),
-                    self.force_list()
+                    self.force_list(self.via())
                 ),
             ),
-            Obstacle::NoEffect(step @ Step::InstallList(_)) => {
-                (format!("the step \"{step}\" has had no effect"), format!("run {}", self.force_list()))
-            }
+            Obstacle::NoEffect(step @ Step::InstallList(_)) => (
+                format!("the step \"{step}\" has had no effect"),
+                format!("run {}", self.force_list(self.via())),
+            ),
             Obstacle::NoEffect(step) => (
                 format!("the step \"{step}\" has had no effect"),
                 format!("heed the warnings above, and run {again}"),
@@ -158,7 +163,27 @@ impl Advice<'_> {
             _ => format!("correct the cause, and run {again}"),
         };
         let cause = format!("the step \"{step}\" has failed: {why}{}", self.not_in_force());
-        Error::new(Kind::Failed, cause, next)
+        Error::new(Kind::Failed, cause, next + &self.if_list_is_urgent())
+    }
+
+    /// Returns a sentence to append to an advice, if the revocation list is held back because it might lock a member out.
+    fn if_list_is_urgent(&self) -> String {
+        let Self { wanted, seen, .. } = self;
+        let lacks_list =
+            |host: &&Host| seen.files(host).is_some_and(|files| files.lack_list && files.is_running);
+        let Some(host) = wanted.hosts.iter().find(lacks_list) else { return String::new() };
+        let user = seen.members().iter().find(|member| member.reachable && wanted.revokes(member));
+        let price = match user {
+            Some(user) => format!("locks {} out, which can cost the majority", user.name),
+            None if seen.view().is_none() => {
+                "also locks out every member whose certificate is revoked".to_owned()
+            }
+            None => return String::new(),
+        };
+        format!(
+            ". If a revocation cannot wait, install the list by hand. That {price}: {}",
+            self.force_list(host.address)
+        )
     }
 
     fn login(&self, host: &Host, why: &NoLogin) -> String {
@@ -304,10 +329,10 @@ impl Advice<'_> {
         }
     }
 
-    fn force_list(&self) -> String {
-        let path = self.directory.path_of_list_at(self.via());
-        let copy = self.line(&Call::new(self.via(), &format!("tee {path}")));
-        let reload = self.line(&Call::new(self.via(), "systemctl reload vipd"));
+    fn force_list(&self, address: Ipv4Addr) -> String {
+        let path = self.directory.path_of_list_at(address);
+        let copy = self.line(&Call::new(address, &format!("tee {path}")));
+        let reload = self.line(&Call::new(address, "systemctl reload vipd"));
         format!("{copy} < {} && {reload} && {}", self.directory.word(CRL), self.again())
     }
 

@@ -8,6 +8,8 @@
 //! 6. Install the next member, the owner last.
 //! 7. Drain and remove a member that leaves. The others have the new revision by then, so an outdated copy cannot add it again.
 //! 8. Install the revocation list, which now locks nobody out. Prune AWS.
+//!
+//! A list that locks nobody out anyway comes before any step that can wait for long, or fail.
 
 #![allow(clippy::result_large_err, reason = "a run ends at its first obstacle")]
 
@@ -55,7 +57,8 @@ impl Plan<'_> {
         }
         self.check_members()?;
         if let Some(step) = self.renew().or_else(|| self.prepare()) {
-            return Ok(Some(step));
+            // A revocation must not wait for AWS either, to which this operator may have no access.
+            return Ok(self.install_list().or(Some(step)));
         }
         if self.seen.view().is_none() {
             return Ok(self.gain_majority());

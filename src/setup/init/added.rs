@@ -44,11 +44,18 @@ pub(super) fn hosts(dir: &Path) -> Vec<Ipv4Addr> {
 
 /// Gives the file the line ends that a shell expects. `provided` is a configuration that AWS is known to serve, although
 /// the file does not say so.
-pub(super) fn update(dir: &Path, provided: Option<&Setup>) -> Result<(), Error> {
+///
+/// A line about other needs than those of `setup` is deleted. It would count again if the change were taken back, although
+/// a colleague may have changed AWS meanwhile.
+pub(super) fn update(dir: &Path, setup: &Setup, provided: Option<&Setup>) -> Result<(), Error> {
     let old = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
-    let kept = old.lines().filter(|line| provided.is_none() || !is_state(line));
+    let keeps_state = provided.is_none() && read(dir, setup) != Aws::Unprepared;
+    let kept = old.lines().filter(|line| keeps_state || !is_state(line));
     let mut text = String::from_iter(kept.flat_map(|line| [line, "\n"]));
-    text.extend(provided.map(|setup| format!("{PRUNED}{}\n", script::id(setup))));
+    let id = script::id(setup);
+    if provided.is_some_and(|provided| script::id(provided) == id) {
+        text += &format!("{PRUNED}{id}\n");
+    }
     if text == old { Ok(()) } else { replace(&dir.join(FILE), text.as_bytes(), 0o644, None) }
 }
 

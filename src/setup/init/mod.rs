@@ -77,7 +77,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     warnings.extend([departures.warnings, keys.warnings.clone(), pki.overlooked(dir_word)].concat());
     let changes = last.map_or_default(|last| description::changes(last, &setup));
     let run = history.next(dir, setup, departures.all);
-    added::update(dir, history.provided.as_ref())?;
+    added::update(dir, &run.setup, history.provided.as_ref())?;
     files::write_description(dir, &text)?;
     let revisions = revisions::update(dir, last.is_none() || !changes.is_empty(), &run.setup)?;
     files::write_bundles(&pki, &run, &keys, history.first.as_ref(), &revisions)?;

@@ -10,6 +10,7 @@ use super::*;
 /// file `fails-ADDRESS` has ssh's own complaint. `log` gets the commands that change something.
 const SSH: &str = r#"
 host=$1; shift
+[ ! -e "hangs-$host" ] || exec sleep 100 >/dev/null
 [ ! -e "fails-$host" ] || { cat "fails-$host" >&2; exit 255; }
 echo Welcome
 case $* in
@@ -193,6 +194,40 @@ async fn a_revocation_does_not_wait_for_a_host_that_is_down() {
     let outcome = machine.run_with_ssh("sh edge/apply.sh");
     assert!(outcome.code == 1 && outcome.said.contains("--skip az-c"), "{}", outcome.said);
     assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
+}
+
+#[tokio::test]
+#[ignore = "release: it waits a minute for the login"]
+async fn a_revocation_does_not_wait_for_a_host_that_hangs() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "crl.pem");
+    machine.write("hangs-10.0.1.10", &"");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("it has timed out"), "{}", outcome.said);
+    assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
+}
+
+#[tokio::test]
+async fn a_revocation_does_not_wait_for_aws() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "crl.pem");
+    let outcome = machine.run_with_ssh("rm edge/aws.added; FAILS=put-role-policy sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("\"prepare AWS\" has failed"), "{}", outcome.said);
+    assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
+}
+
+/// The list has the certificate of az-c, which has to stay until its successor serves.
+#[tokio::test]
+async fn a_list_that_is_held_back_comes_with_the_command_that_forces_it() {
+    let machine = Machine::running().await;
+    machine.plan(AZ_C, AZ_D).await;
+    machine.set_lacking(HOSTS[1], "crl.pem");
+    machine.write("refuses", &"");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.said.contains("That locks az-c out"), "{}", outcome.said);
+    assert!(
+        outcome.advice("10.0.2.10").starts_with("10.0.2.10 sudo tee /etc/vipd/crl.pem < edge/crl.pem && ")
+    );
 }
 
 #[tokio::test]

@@ -265,6 +265,15 @@ async fn aws_counts_as_unprepared_unless_its_record_is_certain() {
     }
 }
 
+/// A colleague may have applied the change, and not pushed `aws.added`.
+#[tokio::test]
+async fn taking_a_change_back_prepares_aws_again() {
+    let machine = Machine::with_group().await;
+    machine.plan("rtb-0a", "rtb-0b").await;
+    machine.plan("rtb-0b", "rtb-0a").await;
+    assert_eq!(machine.aws_steps().first().unwrap(), "aws.sh");
+}
+
 #[tokio::test]
 async fn only_a_run_without_a_change_mentions_renew() {
     let machine = Machine::with_group().await;

@@ -140,6 +140,21 @@ fn bad_files_leave_the_old_one(operator: &Operator<'_>, hosts: &[Booted]) {
     }
 }
 
+/// The next rollout goes back to the file of a killed one only if that has reached every host.
+fn a_killed_rollout_leaves_one_file(operator: &Operator<'_>, hosts: &[Booted]) {
+    operator.ok("sed 's/x-file one/x-file unproven/' haproxy.cfg >unproven.cfg");
+    operator.run("vipctl rollout haproxy unproven.cfg --try 'kill -KILL $PPID'");
+    assert!(hosts[1].ok(&["cat", FILE]).contains("x-file unproven"));
+    operator.ok("sed 's/x-file one/x-file bad/' haproxy.cfg >bad.cfg");
+    roll(operator, "vipctl rollout haproxy bad.cfg --try false", 1);
+    assert_running(operator, hosts, "one");
+
+    operator.ok("echo '# on every host' >>haproxy.cfg");
+    operator.run("vipctl rollout haproxy haproxy.cfg --try 'test $MEMBER != az-a || kill -KILL $PPID'");
+    roll(operator, "vipctl rollout haproxy bad.cfg --try false", 1);
+    assert_running(operator, hosts, "one");
+}
+
 fn a_container_that_has_lost_its_file_is_refused(operator: &Operator<'_>, host: &Booted) {
     host.ok(&["sh", "-ec", &format!("cp -p {FILE} {FILE}.new; mv {FILE}.new {FILE}")]);
     let page = roll(operator, "vipctl rollout haproxy haproxy.cfg", 4);
@@ -196,6 +211,7 @@ fn rollouts_fail_no_request() {
         hosts[2].ok(&["sh", "-ec", CONTAINER]);
         a_good_file_keeps_its_owner_and_mode(operator, hosts);
         bad_files_leave_the_old_one(operator, hosts);
+        a_killed_rollout_leaves_one_file(operator, hosts);
         a_container_that_has_lost_its_file_is_refused(operator, &hosts[2]);
         all_hosts_reboot(operator, hosts);
         a_restart_of_haproxy_is_drained(operator);

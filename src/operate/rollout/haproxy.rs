@@ -1,6 +1,6 @@
 //! `vipctl rollout haproxy`. `haproxy.sh` has the steps on a host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -36,6 +36,9 @@ const BLIND_WAIT: Duration = Duration::from_secs(10);
 
 /// A request that hangs must not keep a bad file in service.
 const TRY_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The file with the checksum of an unproven `haproxy.cfg`, which `haproxy.sh` writes.
+const MARK: &str = "/run/vipctl-rollout";
 
 /// How many lines of a failed `--try` are shown.
 const TRY_LINES: usize = 3;
@@ -94,6 +97,12 @@ impl<'a> Haproxy<'a> {
         self.targets.get(&host.name).is_some_and(|facts| facts.is_true("is_new"))
     }
 
+    /// Returns true if several hosts have had the same file. That is the one to go back to, even if its rollout was interrupted.
+    fn were_hosts_alike(&self) -> bool {
+        let checksums = BTreeSet::from_iter(self.targets.values().map(|facts| facts.get("checksum")));
+        self.targets.len() > 1 && checksums.len() == 1
+    }
+
     async fn step(&self, host: &Host, step: &str, more: &[&str]) -> Result<Facts, Error> {
         let [path, seen, is_mounted] = ["path", "seen", "is_mounted"].map(|key| self.fact(host, key));
         host.script(&SCRIPT, &[&[step, &path, &seen, &is_mounted], more].concat(), &self.content).await
@@ -131,9 +140,11 @@ impl<'a> Haproxy<'a> {
     /// Describes a host that may have the new file, with the command that goes back.
     fn way_back(&self, host: &Host) -> String {
         let path = self.fact(host, "path");
-        let script =
-            format!("{} && systemctl reload haproxy", in_shell(&["cp", &format!("{path}.old"), &path]));
-        format!("it may have the new file. If so, go back with: {}", host.remote.line(&["sh", "-c", &script]))
+        // If the installation has failed early, `.old` is an older file than the one that the host has.
+        let has_new_file = format!("cksum <{} | cmp -s - {MARK}", in_shell(&[&path]));
+        let copy = in_shell(&["cp", &format!("{path}.old"), &path]);
+        let script = format!("! {has_new_file} || {copy} && systemctl reload haproxy");
+        format!("it may have the new file. Go back with: {}", host.remote.line(&["sh", "-c", &script]))
     }
 }
 
@@ -196,7 +207,7 @@ impl Action for Haproxy<'_> {
                 "it had this file before, and HAProxy may have been reloaded",
             );
         }
-        self.step(host, "install", &[]).await?;
+        self.step(host, "install", &[if self.were_hosts_alike() { "alike" } else { "different" }]).await?;
         if !self.reload(cluster, host).await? {
             let cause = format!("another program has replaced {}", self.fact(host, "path"));
             return Err(host.error(

@@ -139,6 +139,7 @@ check)
     fact path "$path"
     fact seen "$seen"
     fact is_mounted "$is_mounted"
+    fact checksum "$(cksum <"$path")"
     if cmp -s "$received" "$path"; then fact is_new yes; fi
     if is_marked; then fact is_marked yes; fi
     if is_recent; then fact is_recent yes; fi
@@ -148,8 +149,8 @@ install)
         # A certificate or a map may have changed. vipd notices a refused reload only if the file is newer than HAProxy.
         touch "$path"
     else
-        # The file of an interrupted rollout is unproven, so it must not replace the one to go back to.
-        if ! is_recent || [ "$(cat "$MARK")" != "$(cksum <"$path")" ]; then
+        # The file of an interrupted rollout is unproven, so it must not replace the one to go back to, unless all hosts run it.
+        if [ "$5" = alike ] || ! is_recent || [ "$(cat "$MARK")" != "$(cksum <"$path")" ]; then
             rm -f "$MARK"
             cp -a --remove-destination "$path" "$path.old"
         fi

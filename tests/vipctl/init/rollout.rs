@@ -238,6 +238,21 @@ async fn a_host_that_cannot_go_back_does_not_stop_the_others() {
 }
 
 #[tokio::test]
+async fn the_way_back_leaves_a_host_without_the_new_file_alone() {
+    let site = Site::new().await;
+    site.put("az-a check", "fact path here.cfg; exit");
+    site.put("az-a install", "fail 'the disk is full'");
+    site.put("az-a restore", "fail 'the disk is full'");
+    let rollout = site.roll(&["haproxy", "new.cfg"]).await;
+    let row = rollout.page["hosts"][0]["detail"].as_str().unwrap();
+    let (_, command) = row.split_once(" sudo ").expect(row);
+    site.put("line", command);
+    let setup =
+        "echo present >here.cfg; echo older >here.cfg.old; echo true >bin/systemctl; chmod +x bin/systemctl";
+    assert_eq!(site.0.shell(&format!("{setup}; eval \"eval $(cat line)\"; cat here.cfg")), "present\n");
+}
+
+#[tokio::test]
 async fn only_an_interrupted_rollout_of_the_same_file_is_taken_back() {
     for (check, restored) in [
         ("fact is_new yes; fact is_marked yes", "az-c restore, az-a restore"),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{AwsConfig, Config, Member, Tls, VipConfig};
+use vipd_model::OnQuorumLoss;
 
 /// The active configuration, and a record of any changes in the file that could not be applied.
 #[derive(Clone, Debug)]
@@ -40,6 +41,7 @@ impl Config {
             && self.vip.elastic_ips.iter().all(|ip| newer.vip.elastic_ips.contains(ip))
             && self.aws.eni == newer.aws.eni
             && self.is_witness() == newer.is_witness()
+            && newer.policy.on_quorum_loss == OnQuorumLoss::Hold
     }
 }
 

@@ -206,8 +206,8 @@ impl Declared {
         self.iter().filter(|entry| entry.state.is_lacking())
     }
 
-    /// The parts that the member lacks, and that work in `other`. Both lists are sorted, so one pass over each finds them.
-    pub fn lacking_unlike(&self, other: &Self) -> impl Iterator<Item = &Part> {
+    /// Both lists are sorted, so one pass over each finds these parts.
+    pub fn lacking_but_working_in(&self, other: &Self) -> impl Iterator<Item = &Part> {
         let mut working =
             other.iter().filter(|entry| entry.state.works()).map(|entry| &entry.part).peekable();
         self.lacking().map(|entry| &entry.part).filter(move |part| {
@@ -241,5 +241,21 @@ impl FromIterator<DeclaredPart> for Declared {
         parts.sort_by(|one, other| one.part.cmp(&other.part));
         parts.dedup_by(|later, first| later.part == first.part);
         Self { parts: parts.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lacking_part_counts_only_if_it_works_in_the_other_list() {
+        let list = |ports: &[(u16, PartState)]| -> Declared {
+            ports.iter().map(|(port, state)| DeclaredPart::new(Part::Port(*port), *state)).collect()
+        };
+        let (lacking, served) = (PartState::Lacking(Lack::Unbound), PartState::Served);
+        let own = list(&[(2, lacking), (3, lacking), (4, served), (5, lacking), (7, lacking), (9, lacking)]);
+        let other = list(&[(1, served), (2, served), (3, lacking), (4, served), (6, served), (7, served)]);
+        assert_eq!(Vec::from_iter(own.lacking_but_working_in(&other)), [&Part::Port(2), &Part::Port(7)]);
     }
 }

@@ -91,6 +91,20 @@ fn a_restart_with_a_mistyped_vip_hands_over() {
     load.end(&lab, &next).assert_none_failed("a mistyped VIP", &next);
 }
 
+/// The new process would remove the VIP unless its election were quick enough.
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn a_restart_that_begins_to_release_hands_over() {
+    let lab = Lab::up("restartrelease");
+    let owner = lab.relay_is_ready();
+    let load = lab.load(&owner);
+    lab.ok(&["config", "--set", &format!("{owner}:policy.on_quorum_loss=\"release\"")]);
+    lab.stop_for_restart(&owner);
+    let next = lab.status(others(&owner)[0]).unwrap().owner.unwrap();
+    assert_ne!(next, owner);
+    load.end(&lab, &next).assert_none_failed("a restart with another policy", &next);
+}
+
 #[test]
 #[ignore = "release: it waits for ten seconds"]
 fn a_restart_that_never_ends_fails_no_request() {
@@ -105,6 +119,20 @@ fn a_restart_that_never_ends_fails_no_request() {
     let next = lab.wait_for_takeover_from(&owner);
     load.end(&lab, &next).assert_none_failed("a restart that never ends", &next);
     lab.assert_fenced();
+}
+
+/// The new process takes part in Raft, but never gets as far as its engine. As the leader it would watch nothing.
+#[test]
+#[ignore = "release: it waits for ten seconds"]
+fn a_start_that_hangs_is_not_elected() {
+    let lab = Lab::up_with_fault_points("restarthang");
+    let owner = lab.relay_is_ready();
+    lab.stop_for_restart(&owner);
+    lab.arm(&owner, "start.survey", "pause");
+    lab.ok(&["start", &owner, "--only", "vipd"]);
+    lab.wait_for_hit(&owner, "start.survey", 1);
+    lab.wait_for_log(others(&owner)[0], "its vipd is not back in time");
+    lab.wait_for_takeover_from(&owner);
 }
 
 #[test]

@@ -48,7 +48,7 @@ use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 /// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
 /// A start that has waited uses it too, to read a corrected configuration or a late data directory.
 #[derive(Debug, thiserror::Error)]
-#[error("this member starts over with an empty log")]
+#[error("vipd starts over")]
 pub struct StartOver;
 
 /// How long to wait for tokio to deliver a signal that the process has already received.
@@ -531,7 +531,7 @@ impl Daemon {
             ended = &mut running => return ended.context("the driver ended"),
             why = raft_ended => anyhow::bail!("Raft ended: {}", why.unwrap_or_else(|e| e.to_string())),
             () = abandoned => {
-                tracing::warn!("{StartOver}");
+                tracing::warn!("this member starts over with an empty log");
                 self.log_queue.wait_until_written();
                 return Err(StartOver.into());
             }

@@ -75,6 +75,7 @@ pub async fn vips_are_outside(config: &Config, cloud: &Ec2) -> anyhow::Result<()
     if config.is_witness() {
         return Ok(());
     }
+    vipd_runtime::fault!(wait "start.survey");
     let error = match tokio::time::timeout(SURVEY_TIMEOUT, cloud.survey(Stamp::default())).await {
         Ok(Ok(tables)) => return Ok(outside(config, tables.iter().flat_map(|t| &t.local))?),
         Ok(Err(error)) => error.to_string(),

@@ -101,7 +101,8 @@ pub async fn restart_or_stop(running: &Config, path: &Path) -> Stop {
     match tokio::time::timeout(RESTART_READ_TIMEOUT, read(path)).await {
         Ok(Ok(newer)) if !running.is_continued_by(&newer) => {
             tracing::warn!(
-                "the restart hands the clients over, because vipd.toml drops an address, or changes aws.eni or witness"
+                "the restart hands the clients over, because vipd.toml drops an address, changes aws.eni or witness, or \
+                 releases the VIP without a majority"
             );
             Stop::Daemon
         }

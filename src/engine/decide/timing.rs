@@ -180,9 +180,6 @@ pub const RESTART_WAIT: Duration = Duration::from_secs(10);
 /// How long a restarting member waits for the others to confirm that, and for a move to end.
 pub(super) const RESTART_CONFIRMATION: Duration = REPORT_DEADLINE.saturating_mul(2);
 
-/// With a shorter `vip.lifetime_s`, the VIP could expire before the failover that follows a restart which never ends.
-pub(super) const LIFETIME_FOR_RESTART: Duration = RESTART_WAIT.saturating_add(MOVE_LIMIT);
-
 // Zonal routing
 
 /// If zonal routing is configured, the cluster's first owner waits up to this long for the first assignment before it

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::decide::choice::evidence::members::{MemberState, Members};
 use crate::decide::choice::evidence::service::Service;
-use crate::decide::timing::{LIFETIME_FOR_RESTART, RESTART_CONFIRMATION, RESTART_WAIT};
+use crate::decide::timing::{RESTART_CONFIRMATION, RESTART_WAIT};
 use crate::decide::{Effect, Engine, Notice, Peer, Role, Stage};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, OnQuorumLoss, Routing, Term, Time};
@@ -133,7 +133,6 @@ impl Engine {
     fn check_restart(&self, members: &Members<'_>) -> Result<(), NoRestart> {
         let me = &self.settings.me;
         let has_zone = self.routing() == Routing::Zonal && self.ledger.assignment.has_member(me);
-        let lifetime = self.settings.address_lifetime;
         if self.ledger.owner() != Some(me) && !has_zone {
             Err(NoRestart::NoClients)
         } else if members.local.service() != Service::Healthy
@@ -141,7 +140,7 @@ impl Engine {
             || self.outdone.has_begun()
         {
             Err(NoRestart::Unfit)
-        } else if lifetime.is_some_and(|lifetime| lifetime < LIFETIME_FOR_RESTART)
+        } else if self.settings.address_lifetime.is_some()
             || self.settings.tunable.on_quorum_loss != OnQuorumLoss::Hold
         {
             Err(NoRestart::AddressExpires)

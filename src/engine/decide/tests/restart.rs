@@ -90,15 +90,12 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
     for (mut w, why) in [
         (unhealthy, NoRestart::Unfit),
         (World::steady(), NoRestart::Unprobed),
-        (probed_owner(|s| s.address_lifetime = Some(secs(14))), NoRestart::AddressExpires),
+        (probed_owner(|s| s.address_lifetime = Some(secs(3600))), NoRestart::AddressExpires),
         (probed_owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release), NoRestart::AddressExpires),
     ] {
         w.event(Event::Stopping(Stop::Restart));
         assert!(w.hands_over_because(why), "{why}");
     }
-    let mut w = probed_owner(|s| s.address_lifetime = Some(secs(15)));
-    w.event(Event::Stopping(Stop::Restart));
-    assert!(!w.engine.is_stopping(), "the address outlasts the wait");
 }
 
 #[test]
@@ -173,6 +170,22 @@ fn the_wait_ends_if_the_new_process_is_unhealthy() {
     let mut w = waiting_for_b();
     w.peer("b", |peer| peer.health = Health::Unhealthy("frozen".into()));
     assert!(!w.holds_elections());
+}
+
+/// Only an owner can move the clients of c.
+#[test]
+fn elections_resume_when_a_member_with_a_route_fails() {
+    for has_route in [true, false] {
+        let mut w = waiting_for_b();
+        if has_route {
+            w.ledger.assignment.assignees.insert(route("rtb-1").resource(), name("c"));
+        }
+        // Any entry gives the engine the ledger.
+        w.apply(Term(1), &crate::ledger::Command::Resume);
+        assert!(w.holds_elections());
+        w.peer("c", |peer| peer.health = Health::Unhealthy("dead".into()));
+        assert_eq!(w.holds_elections(), !has_route);
+    }
 }
 
 #[test]

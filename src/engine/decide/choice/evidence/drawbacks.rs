@@ -237,7 +237,7 @@ impl Members<'_> {
     fn lacking(&self, member: &MemberState<'_>, missing_ports: PortSet) -> BTreeMap<Part, bool> {
         let Some(declared) = member.declared() else { return BTreeMap::new() };
         let lists = self.iter().filter_map(MemberState::declared);
-        let listed = lists.flat_map(|other| declared.lacking_unlike(other)).cloned();
+        let listed = lists.flat_map(|other| declared.lacking_but_working_in(other)).cloned();
         // The probes find a closed port seconds before its member lists it.
         let closed = missing_ports.iter().map(Part::Port).filter(|port| declared.get(port).is_some());
         let parts: BTreeSet<Part> = listed.chain(closed).collect();

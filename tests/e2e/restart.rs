@@ -1,9 +1,11 @@
 //! vipd restarts on one member after the other, or on all at once (FAULTS 10).
 
 use crate::harness::clients::{Expect as _, end_later};
+use crate::harness::fault::vipd_faults;
 use crate::harness::lab::{Lab, MEMBERS, VIP};
 use crate::harness::moves::owner_last;
 use crate::harness::status::others;
+use crate::harness::zonal::client;
 
 const CLIENTS: usize = 20;
 
@@ -133,6 +135,36 @@ fn a_start_that_hangs_is_not_elected() {
     lab.wait_for_hit(&owner, "start.survey", 1);
     lab.wait_for_log(others(&owner)[0], "its vipd is not back in time");
     lab.wait_for_takeover_from(&owner);
+}
+
+/// The host shuts down while the new process still waits for EC2, and the routes take effect late.
+fn shuts_down_while_starting(lab: &Lab, member: &str, client: &str) {
+    lab.set_route_lags(&[2_000; 3]);
+    let load = lab.load_from(client, VIP, member);
+    lab.stop_for_restart(member);
+    lab.arm(member, "start.survey", "stall:1000");
+    lab.ok(&["start", member, "--only", "vipd"]);
+    lab.wait_for_hit(member, "start.survey", 1);
+    assert_eq!(lab.json(&["shut-down", member])[0]["exit_code"], 0);
+    let (_, next) = lab.get(client, &format!("{VIP}:8080"), "/").unwrap();
+    load.end(lab, next.trim()).assert_none_failed("a shutdown after a restart", next.trim());
+}
+
+#[test]
+#[ignore = "release: it needs fault points"]
+fn a_shutdown_after_a_restart_fails_no_request() {
+    let lab = Lab::up_with_fault_points("restartdown");
+    let owner = lab.relay_is_ready();
+    shuts_down_while_starting(&lab, &owner, "client");
+    lab.assert_fenced();
+}
+
+#[test]
+#[ignore = "release: it needs fault points"]
+fn a_zones_shutdown_after_a_restart_fails_no_request() {
+    let (lab, owner) = Lab::zonal("restartzdown", &["--vipd", vipd_faults().to_str().unwrap()]);
+    let member = others(&owner)[0];
+    shuts_down_while_starting(&lab, member, &client(member));
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod place;
 mod private_ips;
 mod relay;
 mod reload;
+mod signals;
 mod wait;
 
 use std::os::unix::process::CommandExt as _;

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
@@ -43,6 +42,7 @@ use vipd_vpc::ec2::Ec2;
 use vipd_vpc::{Stamp, notices, own_interface, unmanaged, warm};
 
 use super::place::{self, InsideTheVpc};
+use super::signals::StopSignals;
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
 /// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
@@ -50,9 +50,6 @@ use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 #[derive(Debug, thiserror::Error)]
 #[error("vipd starts over")]
 pub struct StartOver;
-
-/// How long to wait for tokio to deliver a signal that the process has already received.
-const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 
 pub async fn run(
     path: PathBuf,
@@ -70,7 +67,7 @@ pub async fn run(
     }
     let mut stop = StopSignals::new()?;
     match start_and_serve(path, config, transport, log, log_queue, &mut stop).await {
-        Err(error) if error.is::<StartOver>() => start_over(&mut stop).await,
+        Err(error) if error.is::<StartOver>() => start_over(stop).await,
         ended => ended,
     }
 }
@@ -100,6 +97,7 @@ async fn start_and_serve(
         return Err(StartOver.into());
     }
     let (daemon, queues) = Daemon::new(config, transport, systemd, host_wait, log_queue)?;
+    stop.defer_shutdown_until_in_service(daemon.readiness.subscribe());
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
         Starting::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
@@ -137,53 +135,6 @@ async fn start_and_serve(
         daemon.systemd.clone(),
     ));
     daemon.serve(queues, host, found, unmanaged, &path, stop).await
-}
-
-/// The signals that stop vipd: SIGTERM, SIGINT for a restart, and SIGPWR if the host is shutting down.
-struct StopSignals {
-    power: Signal,
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    const POWER: SignalKind = SignalKind::from_raw(rustix::process::Signal::POWER.as_raw());
-
-    fn new() -> anyhow::Result<Self> {
-        Ok(Self {
-            power: signal(Self::POWER).context("cannot wait for SIGPWR")?,
-            terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
-            interrupt: signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?,
-        })
-    }
-
-    async fn received(&mut self) -> Stop {
-        tokio::select! {
-            biased;
-            _ = self.power.recv() => Stop::Host,
-            _ = self.terminate.recv() => Stop::Daemon,
-            _ = self.interrupt.recv() => Stop::Restart,
-        }
-    }
-
-    /// Makes every later stop signal exit the process at once, even if nothing waits for signals any more.
-    fn exit_at_once() -> anyhow::Result<()> {
-        for signal in [Self::POWER, SignalKind::terminate(), SignalKind::interrupt()] {
-            let always = Arc::new(AtomicBool::new(true));
-            signal_hook::flag::register_conditional_shutdown(signal.as_raw_value(), 0, always)
-                .context("cannot handle a stop signal")?;
-        }
-        Ok(())
-    }
-
-    /// Runs a startup phase. A stop signal cancels the phase, whatever it is waiting for.
-    async fn unless_stopped<T>(&mut self, phase: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            _ = self.received() => None,
-            result = phase => Some(result),
-        }
-    }
 }
 
 async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) -> anyhow::Result<Store> {
@@ -557,10 +508,9 @@ impl Daemon {
 
 /// Returns the `StartOver` error, which restarts vipd. If a stop signal is pending, returns `Ok` instead so that vipd
 /// exits, because the signal would be lost in a restart.
-async fn start_over(signals: &mut StopSignals) -> anyhow::Result<()> {
+async fn start_over(signals: StopSignals) -> anyhow::Result<()> {
     vipd_runtime::fault!(wait "start.over");
-    StopSignals::exit_at_once()?;
-    if signals.unless_stopped(tokio::time::sleep(SIGNAL_DELIVERY)).await.is_none() {
+    if signals.finish().await?.is_some() {
         return Ok(());
     }
     vipd_runtime::fault!(wait "start.exec");

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the programs and the packages for arm64, and prints the packages' paths. It needs Debian 12 on x86-64.
+# Builds the programs and the packages for arm64, and prints the packages' paths. It needs Debian 12 on x86-64, and rustup.
 #   ./cluster/scripts/arm64.sh
 #   ./cluster/scripts/arm64.sh --test    as root; then runs the programs of the .deb under QEMU. A group forms, forwards
 #                                        and fails over, and another opens data directories that x86-64 has written
@@ -19,31 +19,9 @@ if [[ -n "$*" && "$*" != --test ]]; then
     exit 2
 fi
 
-# Selects Debian's Rust, which has a standard library for arm64. It is only unpacked, so it replaces no installed one.
-use_debians_rust() {
-    local rust="$guest_cache/rust"
-    if [[ ! -d "$rust" ]]; then
-        echo "setup: unpacking Debian's rustc-web and its library for arm64 into $rust" >&2
-        rm -rf "$rust.part"
-        mkdir -p "$rust.part"
-        (
-            # This machine's own package lists could name another version of the compiler than that of the library.
-            cd "$rust.part"
-            guest_apt bookworm arm64 download libstd-rust-web-dev
-            # shellcheck disable=SC2046
-            guest_apt bookworm amd64 download $(guest_packages bookworm amd64 rustc-web | grep -E 'rust|llvm')
-            for package in *.deb; do dpkg-deb --extract "$package" .; done
-            rm ./*.deb
-        ) >&2
-        mv "$rust.part" "$rust"
-    fi
-    setup libedit2 libxml2 libz3-4
-    export RUSTC="$rust/usr/bin/rustc" LD_LIBRARY_PATH="$rust/usr/lib/x86_64-linux-gnu"
-}
-
 # Prints the path of the .deb.
 build() {
-    if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
+    if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then rustup target add "$TRIPLE" >&2; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
     RUSTC_WRAPPER='' cargo build --locked --package vipd --package vip-lab --profile dist --bins
     EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/packaging/deb/build.sh dist

@@ -23,7 +23,7 @@ const DIRECTORIES: [&str; 5] = [
 /// systemd creates a link `invocation:UNIT` here when a unit starts, and removes it when the unit stops. A reload leaves it alone.
 const INVOCATIONS: &str = "run/systemd/units";
 
-/// How long after that an `ExecStartPre` may write a file of variables.
+/// A file that was written this soon after the unit's start counts as the work of an `ExecStartPre`, so HAProxy has read it.
 const PREPARATION_MAX: Duration = Duration::from_secs(5);
 
 /// Where the packages keep HAProxy's variables. They are read if the unit does not tell.

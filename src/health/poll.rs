@@ -138,7 +138,7 @@ impl Poller {
                     return Supplement { servers: snapshot.servers.clone(), counters: Some(snapshot) };
                 }
                 self.large.fetching.spawn(table);
-                if self.large.is_first() {
+                if self.large.awaits_first_table() {
                     let fetched = timeout(FIRST_TABLE_WAIT, self.large.fetching.join_next()).await;
                     counters = self.on_fetched(now, fetched.ok().flatten());
                 }
@@ -209,7 +209,7 @@ impl LargeTables {
     }
 
     /// Returns true until a large table of this process has arrived.
-    fn is_first(&self) -> bool {
+    fn awaits_first_table(&self) -> bool {
         self.pause_until.is_none()
     }
 

@@ -118,7 +118,7 @@ impl Advice<'_> {
                 format!(
                     "repair {weak} or replace it, and run {}{}",
                     self.command(&[]),
-                    self.if_list_is_urgent()
+                    self.advice_to_force_list()
                 ),
             ),
             Obstacle::NoKey(name) => (
@@ -163,11 +163,11 @@ impl Advice<'_> {
             _ => format!("correct the cause, and run {again}"),
         };
         let cause = format!("the step \"{step}\" has failed: {why}{}", self.not_in_force());
-        Error::new(Kind::Failed, cause, next + &self.if_list_is_urgent())
+        Error::new(Kind::Failed, cause, next + &self.advice_to_force_list())
     }
 
     /// Returns a sentence to append to an advice, if the revocation list is held back because it might lock a member out.
-    fn if_list_is_urgent(&self) -> String {
+    fn advice_to_force_list(&self) -> String {
         let Self { wanted, seen, .. } = self;
         let lacks_list =
             |host: &&Host| seen.files(host).is_some_and(|files| files.lack_list && files.is_running);

@@ -140,6 +140,19 @@ fn bad_files_leave_the_old_one(operator: &Operator<'_>, hosts: &[Booted]) {
     }
 }
 
+fn a_full_disk_keeps_both_files(operator: &Operator<'_>, hosts: &[Booted]) {
+    let fill = format!(
+        "cp -a /etc/haproxy /run/saved; mount -t tmpfs -o size=1m,mode=755 full /etc/haproxy; cp -a /run/saved/. /etc/haproxy
+        echo older >{FILE}.old; ! cat /dev/zero >/etc/haproxy/filler"
+    );
+    hosts[1].ok(&["sh", "-ec", &fill]);
+    let page = roll(operator, "vipctl rollout haproxy bad.cfg", 1);
+    assert!(page["error"]["cause"].as_str().unwrap().contains("No space left"), "{page}");
+    assert_eq!(hosts[1].ok(&["cat", &format!("{FILE}.old")]), "older\n");
+    assert_running(operator, hosts, "one");
+    hosts[1].ok(&["sh", "-ec", "umount /etc/haproxy; systemctl reload haproxy"]);
+}
+
 /// The next rollout goes back to the file of a killed one only if that has reached every host.
 fn a_killed_rollout_leaves_one_file(operator: &Operator<'_>, hosts: &[Booted]) {
     operator.ok("sed 's/x-file one/x-file unproven/' haproxy.cfg >unproven.cfg");
@@ -211,6 +224,7 @@ fn rollouts_fail_no_request() {
         hosts[2].ok(&["sh", "-ec", CONTAINER]);
         a_good_file_keeps_its_owner_and_mode(operator, hosts);
         bad_files_leave_the_old_one(operator, hosts);
+        a_full_disk_keeps_both_files(operator, hosts);
         a_killed_rollout_leaves_one_file(operator, hosts);
         a_container_that_has_lost_its_file_is_refused(operator, &hosts[2]);
         all_hosts_reboot(operator, hosts);

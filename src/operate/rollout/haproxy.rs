@@ -37,9 +37,6 @@ const BLIND_WAIT: Duration = Duration::from_secs(10);
 /// A request that hangs must not keep a bad file in service.
 const TRY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The file with the checksum of an unproven `haproxy.cfg`, which `haproxy.sh` writes.
-const MARK: &str = "/run/vipctl-rollout";
-
 /// How many lines of a failed `--try` are shown.
 const TRY_LINES: usize = 3;
 
@@ -140,10 +137,13 @@ impl<'a> Haproxy<'a> {
     /// Describes a host that may have the new file, with the command that goes back.
     fn way_back(&self, host: &Host) -> String {
         let path = self.fact(host, "path");
-        // If the installation has failed early, `.old` is an older file than the one that the host has.
-        let has_new_file = format!("cksum <{} | cmp -s - {MARK}", in_shell(&[&path]));
         let copy = in_shell(&["cp", &format!("{path}.old"), &path]);
-        let script = format!("! {has_new_file} || {copy} && systemctl reload haproxy");
+        let mut script = format!("{copy} && systemctl reload haproxy");
+        if !self.had_new_file(host) {
+            // If the installation has failed early, `.old` is an older file than the one that the host still has.
+            let checksum = in_shell(&[&self.fact(host, "checksum")]);
+            script = format!("cksum <{} | grep -qx {checksum} || {script}", in_shell(&[&path]));
+        }
         format!("it may have the new file. Go back with: {}", host.remote.line(&["sh", "-c", &script]))
     }
 }

@@ -84,10 +84,15 @@ END
     exec "$@"
 )
 
-# stage FILE: copies FILE to $staged, which gets the owner, mode and security label of $path.
-stage() {
+# Copies $path to $staged, with its owner, mode and security label.
+duplicate() {
     staged=${path%/*}/.vipctl-rollout
     cp -a --remove-destination "$path" "$staged"
+}
+
+# stage FILE: gives $staged the content of FILE, and the attributes of $path.
+stage() {
+    duplicate
     cat "$1" >"$staged"
     sync "$staged"
 }
@@ -152,7 +157,9 @@ install)
         # The file of an interrupted rollout is unproven, so it must not replace the one to go back to, unless all hosts run it.
         if [ "$5" = alike ] || ! is_recent || [ "$(cat "$MARK")" != "$(cksum <"$path")" ]; then
             rm -f "$MARK"
-            cp -a --remove-destination "$path" "$path.old"
+            # The rename keeps a full disk from truncating the older copy.
+            duplicate
+            mv -f "$staged" "$path.old"
         fi
         cksum <"$received" >"$MARK"
         put "$received"

@@ -238,18 +238,20 @@ async fn a_host_that_cannot_go_back_does_not_stop_the_others() {
 }
 
 #[tokio::test]
-async fn the_way_back_leaves_a_host_without_the_new_file_alone() {
+async fn the_way_back_restores_only_a_file_that_has_changed() {
     let site = Site::new().await;
-    site.put("az-a check", "fact path here.cfg; exit");
+    site.put("az-a check", r#"fact path here.cfg; fact checksum "$(echo present | cksum)"; exit"#);
     site.put("az-a install", "fail 'the disk is full'");
     site.put("az-a restore", "fail 'the disk is full'");
     let rollout = site.roll(&["haproxy", "new.cfg"]).await;
     let row = rollout.page["hosts"][0]["detail"].as_str().unwrap();
     let (_, command) = row.split_once(" sudo ").expect(row);
     site.put("line", command);
-    let setup =
-        "echo present >here.cfg; echo older >here.cfg.old; echo true >bin/systemctl; chmod +x bin/systemctl";
-    assert_eq!(site.0.shell(&format!("{setup}; eval \"eval $(cat line)\"; cat here.cfg")), "present\n");
+    site.0.shell("echo saved >here.cfg.old; echo true >bin/systemctl; chmod +x bin/systemctl");
+    for (found, left) in [("present", "present\n"), ("half of the new", "saved\n")] {
+        let script = format!("echo {found} >here.cfg; eval \"eval $(cat line)\"; cat here.cfg");
+        assert_eq!(site.0.shell(&script), left);
+    }
 }
 
 #[tokio::test]

@@ -49,6 +49,15 @@ pub(super) enum Obstacle {
     NoEffect(Step),
 }
 
+impl Obstacle {
+    /// Returns false if this copy of the directory may be outdated, or if the advice has that command already.
+    fn allows_forced_list(&self) -> bool {
+        let may_be_outdated = matches!(self, Self::Outdated(_) | Self::Stranger(_) | Self::Refusal(..));
+        let has_command = matches!(self, Self::LocksOut(_) | Self::NoEffect(Step::InstallList(_)));
+        !may_be_outdated && !has_command
+    }
+}
+
 pub(super) struct Advice<'a> {
     pub wanted: &'a Wanted,
     pub seen: &'a Seen,
@@ -61,7 +70,7 @@ impl Advice<'_> {
         let again = self.again();
         let redo = format!("{} && {again}", self.directory.init_command());
         let pull = format!("get the newest copy of the directory, make your change there, and run {redo}");
-        let (cause, next) = match obstacle {
+        let (cause, mut next) = match obstacle {
             Obstacle::NoLogin(host, why) => {
                 (format!("{} at {}: {why}", host.name, host.address), self.login(host, why))
             }
@@ -115,11 +124,7 @@ impl Advice<'_> {
             ),
             Obstacle::StillNeeded { leaver, weak } => (
                 format!("{leaver} is not given up while {weak} is out of service"),
-                format!(
-                    "repair {weak} or replace it, and run {}{}",
-                    self.command(&[]),
-                    self.advice_to_force_list()
-                ),
+                format!("repair {weak} or replace it, and run {}", self.command(&[])),
             ),
             Obstacle::NoKey(name) => (
                 format!(
@@ -144,6 +149,9 @@ impl Advice<'_> {
                 format!("heed the warnings above, and run {again}"),
             ),
         };
+        if obstacle.allows_forced_list() {
+            next += &self.advice_to_force_list();
+        }
         let kind = if matches!(obstacle, Obstacle::CannotSkip(_)) { Kind::Usage } else { Kind::Failed };
         Error::new(kind, cause + &self.not_in_force(), next)
     }
@@ -151,7 +159,7 @@ impl Advice<'_> {
     /// The error for a step that has failed. `line` is its command.
     pub(super) fn failure(&self, step: &Step, line: &str, why: &str) -> Error {
         let again = self.again();
-        let next = match step {
+        let mut next = match step {
             Step::AwaitVote(_) => {
                 format!("start the members that are down, or see RUNBOOK.md, \"No quorum\". Then run {again}")
             }
@@ -162,11 +170,14 @@ impl Advice<'_> {
             }
             _ => format!("correct the cause, and run {again}"),
         };
+        if !matches!(step, Step::InstallList(_)) {
+            next += &self.advice_to_force_list();
+        }
         let cause = format!("the step \"{step}\" has failed: {why}{}", self.not_in_force());
-        Error::new(Kind::Failed, cause, next + &self.advice_to_force_list())
+        Error::new(Kind::Failed, cause, next)
     }
 
-    /// Returns a sentence to append to an advice, if the revocation list is held back because it might lock a member out.
+    /// Returns a sentence to append to an advice, if a running host still lacks the revocation list.
     fn advice_to_force_list(&self) -> String {
         let Self { wanted, seen, .. } = self;
         let lacks_list =
@@ -174,14 +185,14 @@ impl Advice<'_> {
         let Some(host) = wanted.hosts.iter().find(lacks_list) else { return String::new() };
         let user = seen.members().iter().find(|member| member.reachable && wanted.revokes(member));
         let price = match user {
-            Some(user) => format!("locks {} out, which can cost the majority", user.name),
+            Some(user) => format!(". That locks {} out, which can cost the majority", user.name),
             None if seen.view().is_none() => {
-                "also locks out every member whose certificate is revoked".to_owned()
+                ". That also locks out every member whose certificate is revoked".to_owned()
             }
-            None => return String::new(),
+            None => String::new(),
         };
         format!(
-            ". If a revocation cannot wait, install the list by hand. That {price}: {}",
+            ". If a revocation cannot wait, install the list by hand{price}: {}",
             self.force_list(host.address)
         )
     }

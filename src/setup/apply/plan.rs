@@ -9,7 +9,7 @@
 //! 7. Drain and remove a member that leaves. The others have the new revision by then, so an outdated copy cannot add it again.
 //! 8. Install the revocation list, which now locks nobody out. Prune AWS.
 //!
-//! A list that locks nobody out anyway comes before any step that can wait for long, or fail.
+//! If the list locks nobody out anyway, and a host lacks nothing else, it comes before any step that can wait for long, or fail.
 
 #![allow(clippy::result_large_err, reason = "a run ends at its first obstacle")]
 

@@ -216,6 +216,24 @@ async fn a_revocation_does_not_wait_for_aws() {
     assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
 }
 
+/// Every host lacks the change too, so none can get the list alone.
+#[tokio::test]
+async fn a_list_behind_a_change_comes_with_the_command_that_forces_it() {
+    let machine = Machine::running().await;
+    for host in HOSTS {
+        machine.set_lacking(host, "crl.pem");
+        let page = machine.read(&format!("dry-{host}"));
+        machine
+            .write(&format!("dry-{host}"), &page.replace("crl.pem\"", "crl.pem\", \"/etc/vipd/vipd.toml\""));
+    }
+    let without_aws = machine.run_with_ssh("rm edge/aws.added; FAILS=put-role-policy sh edge/apply.sh");
+    machine.write("fails-10.0.3.10", &"No route to host");
+    let without_host = machine.run_with_ssh("sh edge/apply.sh");
+    for outcome in [without_aws, without_host] {
+        assert!(outcome.code == 1 && outcome.said.contains("install the list by hand: "), "{}", outcome.said);
+    }
+}
+
 /// The list has the certificate of az-c, which has to stay until its successor serves.
 #[tokio::test]
 async fn a_list_that_is_held_back_comes_with_the_command_that_forces_it() {

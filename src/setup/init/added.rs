@@ -56,7 +56,11 @@ pub(super) fn update(dir: &Path, setup: &Setup, provided: Option<&Setup>) -> Res
     if provided.is_some_and(|provided| script::id(provided) == id) {
         text += &format!("{PRUNED}{id}\n");
     }
-    if text == old { Ok(()) } else { replace(&dir.join(FILE), text.as_bytes(), 0o644, None) }
+    // Without the file, the repetition of an interrupted run would take the changed `group.toml` for what AWS serves.
+    if text == old && provided.is_none() {
+        return Ok(());
+    }
+    replace(&dir.join(FILE), text.as_bytes(), 0o644, None)
 }
 
 fn is_state(line: &str) -> bool {

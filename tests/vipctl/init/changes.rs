@@ -265,6 +265,18 @@ async fn aws_counts_as_unprepared_unless_its_record_is_certain() {
     }
 }
 
+#[tokio::test]
+async fn an_interrupted_takeover_with_a_change_prepares_aws() {
+    let machine = Machine::with_group().await;
+    machine.shell("rm -r edge/state edge/aws.added edge/aws.sh; mkdir edge/aws.sh");
+    let new_port = ["--offline", "--port", "8443", "--clients", "10.0.0.0/16"];
+    assert_ne!(machine.init_without_steps(&[&new_port]).await.0, 0);
+    assert!(machine.read("edge/group.toml").contains("8443"));
+    machine.shell("rmdir edge/aws.sh");
+    assert_eq!(machine.init_without_steps(&[&new_port]).await.0, 0);
+    assert_eq!(machine.aws_steps().first().unwrap(), "aws.sh");
+}
+
 /// A colleague may have applied the change, and not pushed `aws.added`.
 #[tokio::test]
 async fn taking_a_change_back_prepares_aws_again() {

@@ -23,7 +23,7 @@ const DIRECTORIES: [&str; 5] = [
 /// systemd creates a link `invocation:UNIT` here when a unit starts, and removes it when the unit stops. A reload leaves it alone.
 const INVOCATIONS: &str = "run/systemd/units";
 
-/// A file that was written this soon after the unit's start counts as the work of an `ExecStartPre`, so HAProxy has read it.
+/// A file of variables that was written this soon after the unit's start counts as the work of an `ExecStartPre`.
 const PREPARATION_MAX: Duration = Duration::from_secs(5);
 
 /// Where the packages keep HAProxy's variables. They are read if the unit does not tell.
@@ -55,8 +55,10 @@ impl Unit {
             let assignments = line.split(|c: char| if is_quoted { c == '"' } else { c.is_whitespace() });
             variables.extend(assignments.filter_map(assignment));
         }
+        let preparation =
+            if values(&text, "ExecStartPre").is_empty() { Duration::ZERO } else { PREPARATION_MAX };
         for file in variable_files {
-            let text = sources.variables(file.trim_start_matches('-').trim_start_matches('/'));
+            let text = sources.variables(file.trim_start_matches('-').trim_start_matches('/'), preparation);
             variables.extend(text.lines().filter(|line| !is_comment(line)).filter_map(assignment));
         }
         let mut command = words(command, &variables);
@@ -65,15 +67,10 @@ impl Unit {
             let split = command.iter().flat_map(|word| word.split_whitespace());
             command = split.filter(|word| *word != "--").map(str::to_owned).collect();
         }
-        let preparation =
-            if values(&text, "ExecStartPre").is_empty() { Duration::ZERO } else { PREPARATION_MAX };
         // A container's engine may be given `-f` too, with a path that is not this host's.
         let is_known = is_haproxy && !has_other_files(&text, &command);
-        let doubt = if is_text_complete && !is_known {
-            Some(Doubt::Guessed)
-        } else {
-            sources.doubt(path.as_deref(), preparation)
-        };
+        let doubt =
+            if is_text_complete && !is_known { Some(Doubt::Guessed) } else { sources.doubt(path.as_deref()) };
         Self { command, variables, doubt }
     }
 }
@@ -107,14 +104,15 @@ impl Sources<'_> {
         unit
     }
 
-    fn variables(&mut self, path: &str) -> String {
+    /// The file is in force if it was written within `preparation` after the unit's start.
+    fn variables(&mut self, path: &str, preparation: Duration) -> String {
         if path.contains(['*', '?', '[', '%']) {
             self.unread.push(Root::shown(path));
         }
         let Some((text, written)) = self.read(path) else { return String::new() };
         // A file in /run is usually written by the unit itself, just after its start.
         if !path.starts_with("run/") {
-            self.note_change(path, written);
+            self.note_change(path, written - preparation);
         }
         text
     }
@@ -136,8 +134,7 @@ impl Sources<'_> {
         self.newest = self.newest.take().max(Some((written, Root::shown(path))));
     }
 
-    /// A file that was written within `preparation` after the start of `unit` is in force.
-    fn doubt(self, unit: Option<&str>, preparation: Duration) -> Option<Doubt> {
+    fn doubt(self, unit: Option<&str>) -> Option<Doubt> {
         if !self.closed.is_empty() {
             return Some(Doubt::Closed(self.closed));
         }
@@ -154,7 +151,7 @@ impl Sources<'_> {
             return Some(Doubt::UnitStopped);
         };
         let (written, path) = self.newest?;
-        (written > started + preparation).then_some(Doubt::UnitChanged(path))
+        (written > started).then_some(Doubt::UnitChanged(path))
     }
 }
 

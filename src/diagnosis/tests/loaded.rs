@@ -155,15 +155,18 @@ fn the_unit_has_to_run_with_its_present_settings() {
 
 #[test]
 fn a_unit_may_write_its_own_variables_as_it_starts() {
-    for (lines, delay_s, is_known) in
-        [("ExecStartPre=/opt/zone", 2, true), ("ExecStartPre=/opt/zone", 600, false), ("", 2, false)]
-    {
+    for (lines, file, delay_s, is_known) in [
+        ("ExecStartPre=/opt/zone", VARIABLES, 2, true),
+        ("ExecStartPre=/opt/zone", VARIABLES, 600, false),
+        ("ExecStartPre=/opt/zone\nEnvironment=ZONE=a", DROP_IN, 2, false),
+        ("", VARIABLES, 2, false),
+    ] {
         let host = with_directory(debian(EXAMPLE)).with(DROP_IN, &format!("[Service]\n{lines}\n"));
         std::fs::create_dir_all(host.path("run/systemd/units")).unwrap();
         let link = host.path("run/systemd/units/invocation:haproxy.service");
         symlink("0123abcd", &link).unwrap();
         let written = link.symlink_metadata().unwrap().modified().unwrap() + Duration::from_secs(delay_s);
-        File::open(host.path(VARIABLES)).unwrap().set_modified(written).unwrap();
+        File::open(host.path(file)).unwrap().set_modified(written).unwrap();
         assert_eq!(after_reload(&host) == Loaded::Yes, is_known, "{lines} {delay_s}");
     }
 }

@@ -168,6 +168,19 @@ fn a_zones_shutdown_after_a_restart_fails_no_request() {
 }
 
 #[test]
+#[ignore = "release: it needs fault points"]
+fn a_start_that_hangs_does_not_hold_up_a_shutdown() {
+    let lab = Lab::up_with_fault_points("restartheld");
+    let owner = lab.relay_is_ready();
+    lab.stop_for_restart(&owner);
+    lab.arm(&owner, "start.survey", "pause");
+    lab.ok(&["start", &owner, "--only", "vipd"]);
+    lab.wait_for_hit(&owner, "start.survey", 1);
+    let ended = &lab.json(&["shut-down", &owner])[0];
+    assert!(ended["exit_code"] == 0 && ended["ms"].as_u64().unwrap() < 10_000, "{ended}");
+}
+
+#[test]
 fn fault_10_a_full_restart_moves_nothing() {
     let lab = Lab::up("restart");
     let owner = lab.steady();

@@ -55,12 +55,18 @@ impl StopSignals {
     /// Waits for the next signal. No signal is lost if the future is dropped.
     pub async fn received(&mut self) -> Stop {
         if !self.is_shutdown_pending {
-            tokio::select! {
+            let what = tokio::select! {
                 biased;
-                _ = self.power.recv() => self.is_shutdown_pending = true,
-                _ = self.terminate.recv() => return Stop::Daemon,
-                _ = self.interrupt.recv() => return Stop::Restart,
+                _ = self.power.recv() => Stop::Host,
+                _ = self.terminate.recv() => Stop::Daemon,
+                _ = self.interrupt.recv() => Stop::Restart,
+            };
+            if what != Stop::Host {
+                // A member that stops does not get into service any more.
+                self.rejoining = None;
+                return what;
             }
+            self.is_shutdown_pending = true;
         }
         if let Some(Rejoining { readiness, deadline }) = &mut self.rejoining {
             let _ = timeout_at(*deadline, readiness.wait_for(|member| member.not_in_service.is_none())).await;

@@ -227,6 +227,17 @@ impl Shared {
         if self.copies.is_reverted() {
             return;
         }
+        // Log the orders first. After a crash, the member may no longer know that the last of them was committed.
+        if self.rebuild.failure().is_none() {
+            tracing::error!(
+                index,
+                members = %Names::of(&ledger.members),
+                drained = %Names::of(&ledger.drained),
+                paused = ledger.paused.is_some(),
+                "this member has applied log entries that the owner does not have, as happens after a majority has started from \
+                 backups. It drops its log, and rebuilds its ledger from the owner's"
+            );
+        }
         // A ledger that is still being rebuilt must not replace the evidence.
         let evidence = if self.rebuild.is_unconfirmed() { None } else { Some(&**ledger) };
         let dropped = match drop_log(&*self.store, evidence) {
@@ -236,14 +247,6 @@ impl Shared {
                 return self.rebuild.fail(format!("{error}{cause}"));
             }
         };
-        tracing::error!(
-            index,
-            members = %Names::of(&ledger.members),
-            drained = %Names::of(&ledger.drained),
-            paused = ledger.paused.is_some(),
-            "this member has applied log entries that the owner does not have, as happens after a majority has started from \
-             backups. It drops its log, and rebuilds its ledger from the owner's"
-        );
         if let Some(error) = dropped.ledger_error {
             tracing::warn!(%error, "the ledger cannot be set aside, so compare the line above with vipctl status");
         }

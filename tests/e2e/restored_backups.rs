@@ -178,7 +178,9 @@ fn a_rebuild_names_the_lost_drain_or_its_failure() {
     lab.ok(&["heal", intact]);
     lab.wait_for_log(intact, "cannot be rebuilt");
     lab.wait_for_status(drained, "the rebuild fails", |s| s.has_problem("ledger-differs", intact));
-    assert_eq!(lab.vipd_log(intact).matches("cannot be rebuilt: ").count(), 1);
+    let log = lab.vipd_log(intact);
+    assert_eq!(log.matches("cannot be rebuilt: ").count(), 1);
+    assert_eq!(log.matches(&format!("drained={drained} paused=false")).count(), 1, "{log}");
 
     let _ = std::fs::remove_file(marker);
     lab.wait_for_log(intact, &format!("the owner's ledger lacks the drain of {drained}"));

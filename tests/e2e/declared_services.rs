@@ -80,7 +80,9 @@ fn a_lost_port_fails_in_service_and_clients_return() {
 #[ignore = "release: a unit test proves that the report fits"]
 fn clients_fail_over_with_every_port_declared() {
     whole("so many ports load the machine");
-    let lab = Lab::up_with("allports", &[&["--no-vipd"], &LONG_CHECK_TIMEOUT[..]].concat());
+    // Each health check looks at every port, which takes an unoptimized vipd longer than the usual interval.
+    let options = ["--no-vipd", "--set", "health.interval_ms=2000"];
+    let lab = Lab::up_with("allports", &[&options[..], &LONG_CHECK_TIMEOUT[..]].concat());
     let ports = format!("[health]\nservice_ports = {:?}\n", Vec::from_iter(1..=u16::MAX));
     for member in MEMBERS {
         let path = lab.dir.join(member).join("vipd.toml");

@@ -64,10 +64,11 @@ fn a_restart_moves_no_zone_and_no_elastic_ip() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_restart_with_new_settings_needs_no_ec2() {
-    let lab = Lab::up("restartnoec2");
-    let owner = lab.relay_is_ready();
+    let lab = Lab::up_with("restartnoec2", &["--set", "relay.limit_s=0"]);
+    let owner = lab.steady();
+    lab.wait_for_service();
     let (term, load) = (lab.status(&owner).unwrap().term, lab.load(&owner));
-    lab.ok(&["config", "--set", "vip.interface=lo", "--set", "relay.limit_s=0"]);
+    lab.ok(&["config", "--set", "vip.interface=lo"]);
     lab.ok(&["ec2", "hang"]);
     lab.stop_for_restart(&owner);
     lab.ok(&["start", &owner, "--only", "vipd"]);

@@ -11,10 +11,10 @@ use rtnetlink::packet_route::address::{
     AddressAttribute, AddressCacheInfo, AddressHeaderFlags, AddressMessage, AddressScope,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkExtMask, LinkInfo, LinkMessage};
-use rtnetlink::packet_route::route::{RouteHeader, RouteMessage, RouteProtocol};
+use rtnetlink::packet_route::route::{RouteHeader, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage as Message};
-use rtnetlink::{AddressMessageBuilder, RuleMessageBuilder};
+use rtnetlink::{AddressMessageBuilder, RouteMessageBuilder, RuleMessageBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
@@ -164,6 +164,14 @@ pub async fn set(
     lifetime.ifa_preferred = if vip.ip().is_ipv6() { 0 } else { lifetime.ifa_valid };
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
     handle.replace(Message::NewAddress(message)).await.map_err(|e| Asked::Add(vip, interface).failed(e))
+}
+
+/// Whether the kernel delivers packets for `vip` on interface `index` to this host. It refuses the question if it has no
+/// route at all.
+pub async fn is_local(handle: &Handle, index: u32, vip: Vip) -> bool {
+    let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(vip.ip(), vip.prefix_len());
+    let found = handle.get(Message::GetRoute(route.output_interface(index).build())).await;
+    matches!(found, Ok(Some(Message::NewRoute(route))) if route.header.kind == RouteType::Local)
 }
 
 /// Removes an address entry returned by [`list`]. Succeeds if the entry is already gone.

@@ -365,6 +365,33 @@ fn a_renewal_keeps_the_prefix_length_and_adds_no_second_entry() {
     });
 }
 
+/// The kernel lists an IPv6 address before it accepts packets for it. Duplicate address detection makes that moment last.
+#[test]
+fn an_ipv6_vip_shows_once_clients_can_connect() {
+    isolated("an_ipv6_vip_shows_once_clients_can_connect", || async {
+        outside_and_container();
+        ip("link set other0 up");
+        std::fs::write("/proc/sys/net/ipv6/neigh/eth0/retrans_time_ms", "200").unwrap();
+        std::fs::write("/proc/sys/net/ipv6/conf/eth0/router_solicitation_delay", "0").unwrap();
+        let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
+        let port = std::net::TcpListener::bind("[::]:0").unwrap();
+        let (addresses, mut shown) = Addresses::open("eth0", vec![a, b], 0).await.unwrap();
+        let has_carrier = async {
+            while !ip("-6 addr show dev eth0").contains("scope link") {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(BOUND, has_carrier).await.unwrap();
+
+        ip(&format!("addr add {b} dev eth0"));
+        addresses.add(a, &permit()).await.unwrap();
+        shows(&mut shown, &[a, b]).await;
+
+        let listener = (b.ip(), port.local_addr().unwrap().port()).into();
+        std::net::TcpStream::connect_timeout(&listener, Duration::from_millis(500)).unwrap();
+    });
+}
+
 /// Of two usable addresses, the kernel prefers the one that shares more bits with the destination.
 #[test]
 fn an_ipv6_vip_is_no_source_address() {

@@ -13,8 +13,11 @@ use vipd_engine::decide::Permit;
 use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
 use vipd_net::NetError;
-use vipd_net::request::{FOREVER, Handle, ask, find_interface, list, remove, set, valid_s};
+use vipd_net::request::{FOREVER, Handle, ask, find_interface, is_local, list, remove, set, valid_s};
 use vipd_runtime::send_if_changed;
+
+/// How often the kernel is asked whether it has set up a new address.
+const SET_UP_POLL: Duration = Duration::from_millis(1);
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -86,8 +89,25 @@ impl Addresses {
     pub async fn take_from(&self, former: &str, vip: Vip) -> Result<bool, NetError> {
         if is_on(former, vip).await {
             self.restore(vip).await?;
+            self.wait_until_set_up(vip).await;
         }
         remove_entries(former, vip).await
+    }
+
+    /// Waits, for a second at most, until the kernel accepts packets for a new `vip`. It lists an IPv6 address at once, but
+    /// leaves its local route to a worker, even without duplicate address detection (addrconf_dad_work in
+    /// net/ipv6/addrconf.c). On a busy host that takes milliseconds, in which the clients' packets would be lost.
+    pub(super) async fn wait_until_set_up(&self, vip: Vip) {
+        let Some(index) = self.index().filter(|_| vip.ip().is_ipv6()) else { return };
+        let set_up = ask(|handle| async move {
+            while !is_local(&handle, index, vip).await {
+                tokio::time::sleep(SET_UP_POLL).await;
+            }
+            Ok(())
+        });
+        if set_up.await.is_err() {
+            tracing::warn!(%vip, "the new address has no local route yet: see ip -6 route show table local");
+        }
     }
 
     /// Whether the interface exists. Without it every `add` fails (FAULTS 75).

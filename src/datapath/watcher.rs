@@ -1,7 +1,6 @@
 //! The task that tracks which VIPs are currently on the interface.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_route::RouteNetlinkMessage as Message;
@@ -15,15 +14,11 @@ use vipd_net::NetError;
 use vipd_net::monitor::{
     LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe_if, wait_for_change,
 };
-use vipd_net::request::{ask, is_local};
 use vipd_runtime::send_if_changed;
 
 /// The netlink multicast groups that announce address changes and deleted or renamed interfaces.
 const GROUPS: [MulticastGroup; 3] =
     [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
-
-/// How often the kernel is asked whether it has set up a new address.
-const SET_UP_POLL: Duration = Duration::from_millis(1);
 
 /// Subscribes to the changes of the VIPs' interface. On a host with containers, most changes concern other interfaces.
 pub(super) fn subscribe(addresses: &Addresses) -> Result<Monitor, NetError> {
@@ -74,7 +69,9 @@ async fn follow(
         wait = match addresses.look().await {
             Ok(seen) => {
                 tell(addresses, &last.without_lifetime, &seen.without_lifetime);
-                wait_until_set_up(addresses, &seen.vips - &last.vips).await;
+                for vip in seen.vips.difference(&last.vips) {
+                    addresses.wait_until_set_up(*vip).await;
+                }
                 have_vips_changed = send_if_changed(tx, seen.vips.clone());
                 last = seen;
                 LISTING_INTERVAL
@@ -95,24 +92,6 @@ async fn follow(
         // A new owner adds its VIPs one after the other, and its clients wait until it has seen the last.
         if !have_vips_changed {
             tokio::time::sleep(LISTING_PAUSE).await;
-        }
-    }
-}
-
-/// Waits, for a second at most, until the kernel accepts packets for the `new` VIPs. It lists an IPv6 address at once, but
-/// leaves its local route to a worker, even without duplicate address detection (addrconf_dad_work in net/ipv6/addrconf.c).
-/// On a busy host that takes milliseconds, and clients that were sent here meanwhile would lose their packets.
-async fn wait_until_set_up(addresses: &Addresses, new: BTreeSet<Vip>) {
-    let Some(index) = addresses.index() else { return };
-    for vip in new.into_iter().filter(|vip| vip.ip().is_ipv6()) {
-        let set_up = ask(|handle| async move {
-            while !is_local(&handle, index, vip).await {
-                tokio::time::sleep(SET_UP_POLL).await;
-            }
-            Ok(())
-        });
-        if set_up.await.is_err() {
-            return;
         }
     }
 }

@@ -11,6 +11,7 @@ use vipd_datapath::{Addresses, Interface as _};
 use vipd_engine::decide::Permit;
 use vipd_model::Vip;
 use vipd_model::{Epoch, Term, Time};
+use vipd_net::request::{ask, find_interface, is_local};
 use vipd_net::{LoopGuard, NetError, may_configure};
 
 /// Set in the process that is inside.
@@ -389,6 +390,11 @@ fn an_ipv6_vip_shows_once_clients_can_connect() {
 
         let listener = (b.ip(), port.local_addr().unwrap().port()).into();
         std::net::TcpStream::connect_timeout(&listener, Duration::from_millis(500)).unwrap();
+        // Otherwise each move would wait until vipd gives up.
+        let is_known = ask(|handle| async move {
+            Ok(is_local(&handle, find_interface(&handle, "eth0").await?, b).await)
+        });
+        assert!(is_known.await.unwrap());
     });
 }
 

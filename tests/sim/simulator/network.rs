@@ -250,6 +250,12 @@ impl Wires {
         self.lock().harmless_delay = election_max * 5 / 8 / 4;
     }
 
+    /// Records that `seat` has kept the messages on all its links waiting until now.
+    pub fn disturb_links_of(&self, seat: usize) {
+        let links = (0..self.principals.len()).map(|other| (link(seat, other), true_now()));
+        self.lock().last_disturbed.extend(links);
+    }
+
     /// When the link between two members last lost or delayed a message.
     pub fn last_disturbed(&self, a: usize, b: usize) -> Option<Duration> {
         self.lock().last_disturbed.get(&link(a, b)).copied()

@@ -516,7 +516,7 @@ impl World {
                 self.seats[seat].disk.wipe();
             }
             Act::Freeze { seat } => self.with_process(seat, |process| process.host.freeze()),
-            Act::Thaw { seat } => self.with_process(seat, |process| process.host.thaw()),
+            Act::Thaw { seat } => self.thaw(seat),
             Act::PauseHost { seat, lasts } => {
                 env.wires.pause(seat, lasts);
                 self.with_process(seat, |process| process.host.freeze());
@@ -659,6 +659,15 @@ impl World {
         }
     }
 
+    /// To the other members, a vipd that has stalled looks like a bad link.
+    fn thaw(&self, seat: usize) {
+        let Some(process) = &self.seats[seat].process else { return };
+        if process.host.is_frozen() {
+            self.env.wires.disturb_links_of(seat);
+        }
+        process.host.thaw();
+    }
+
     fn begin(&mut self, trouble: Trouble) {
         match trouble {
             Trouble::Denied { table, seat } => {
@@ -776,13 +785,11 @@ impl World {
         self.env.ec2.set_quality(Ec2Quality::default());
         for index in 0..self.seats.len() {
             self.env.ec2.set_reach(index, Reach::Yes);
+            self.thaw(index);
             let seat = &mut self.seats[index];
             seat.disk.set_quality(DiskQuality::default());
             seat.set_health(Health::Healthy);
             seat.reload(self.routing);
-            if let Some(process) = &seat.process {
-                process.host.thaw();
-            }
             if seat.profile != self.profile {
                 seat.kill(&self.env, Unsaved::Kept);
                 seat.profile = self.profile;

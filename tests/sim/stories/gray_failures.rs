@@ -195,6 +195,17 @@ fn probes_confirm_a_lost_host_after_a_cut_link() {
     });
 }
 
+/// The owner cannot tell a follower that has stalled from a cut link, so it waits for the probes here too.
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn probes_confirm_a_lost_host_after_a_stall_of_the_other_follower() {
+    let plan = Plan { faults: chaos::one_stalls, ..zonal(gray_plan(&[], LastFault::Power)) };
+    assert_holds_with_effect(4 * SEEDS, &plan, |tally| {
+        assert!(tally.losses.longest_own_share() < ms(1_000), "{tally}");
+        tally.has_happened(LOST_AFTER_BAD_LINKS)
+    });
+}
+
 /// With forwarding, the zone's clients must be served at once. Without it, they wait for `vipctl resume`.
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]

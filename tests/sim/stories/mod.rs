@@ -448,7 +448,7 @@ impl World {
         loop {
             self.until_orders_cancelled().await?;
             self.settle_members().await?;
-            let began = true_now();
+            let (began, was_rejoining) = (true_now(), !self.all_vote());
             match self.until_healed(HEALS_WITHIN).await {
                 Ok(_) => match self.until_home().await {
                     Err(_) if again > 0 && !self.is_membership_complete() => again -= 1,
@@ -459,7 +459,9 @@ impl World {
                 Err(_) if again > 0 && self.members().iter().any(|m| m.applied.ledger.paused.is_some()) => {
                     again -= 1
                 }
-                Err(_) if again > 0 && !self.all_vote() && self.owner_started() > began => {
+                Err(_)
+                    if again > 0 && (was_rejoining || !self.all_vote()) && self.owner_started() > began =>
+                {
                     again = 0;
                     let left = (self.owner_started() + HEALS_WITHIN).saturating_sub(true_now());
                     self.until_healed(left).await.map_err(|why| (property, why))?;

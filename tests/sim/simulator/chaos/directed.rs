@@ -239,6 +239,15 @@ pub fn one_cut_off(rng: &mut SmallRng, seats: usize, from: Duration, to: Duratio
     s
 }
 
+/// One member's vipd stalls for half a second.
+pub fn one_stalls(rng: &mut SmallRng, seats: usize, _: Duration, to: Duration) -> Schedule {
+    let mut s = Schedule::default();
+    let seat = rng.random_range(0..seats);
+    s.add(to - Duration::from_secs(1), Act::Freeze { seat });
+    s.add(to - Duration::from_millis(500), Act::Thaw { seat });
+    s
+}
+
 /// One member repeatedly gets a false FIN on its lifeline. In between, the owner is cut off from the other follower or
 /// crashes, or the lifelines are reset.
 pub fn false_ends(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {

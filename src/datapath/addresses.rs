@@ -89,24 +89,30 @@ impl Addresses {
     pub async fn take_from(&self, former: &str, vip: Vip) -> Result<bool, NetError> {
         if is_on(former, vip).await {
             self.restore(vip).await?;
-            self.wait_until_set_up(vip).await;
+            self.wait_until_set_up(BTreeSet::from([vip])).await;
         }
         remove_entries(former, vip).await
     }
 
-    /// Waits, for a second at most, until the kernel accepts packets for a new `vip`. It lists an IPv6 address at once, but
+    /// Waits, for one second in all, until the kernel accepts packets for the `new` VIPs. It lists an IPv6 address at once, but
     /// leaves its local route to a worker, even without duplicate address detection (addrconf_dad_work in
     /// net/ipv6/addrconf.c). On a busy host that takes milliseconds, in which the clients' packets would be lost.
-    pub(super) async fn wait_until_set_up(&self, vip: Vip) {
-        let Some(index) = self.index().filter(|_| vip.ip().is_ipv6()) else { return };
+    pub(super) async fn wait_until_set_up(&self, mut new: BTreeSet<Vip>) {
+        let Some(index) = self.index() else { return };
+        new.retain(|vip| vip.ip().is_ipv6());
+        if new.is_empty() {
+            return;
+        }
         let set_up = ask(|handle| async move {
-            while !is_local(&handle, index, vip).await {
-                tokio::time::sleep(SET_UP_POLL).await;
+            for vip in new {
+                while !is_local(&handle, index, vip).await {
+                    tokio::time::sleep(SET_UP_POLL).await;
+                }
             }
             Ok(())
         });
-        if set_up.await.is_err() {
-            tracing::warn!(%vip, "the new address has no local route yet: see ip -6 route show table local");
+        if let Err(error) = set_up.await {
+            tracing::warn!(%error, "a new IPv6 VIP may not get its packets yet: see ip -6 route show table local");
         }
     }
 

@@ -69,9 +69,7 @@ async fn follow(
         wait = match addresses.look().await {
             Ok(seen) => {
                 tell(addresses, &last.without_lifetime, &seen.without_lifetime);
-                for vip in seen.vips.difference(&last.vips) {
-                    addresses.wait_until_set_up(*vip).await;
-                }
+                addresses.wait_until_set_up(&seen.vips - &last.vips).await;
                 have_vips_changed = send_if_changed(tx, seen.vips.clone());
                 last = seen;
                 LISTING_INTERVAL

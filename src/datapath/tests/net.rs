@@ -366,23 +366,28 @@ fn a_renewal_keeps_the_prefix_length_and_adds_no_second_entry() {
     });
 }
 
-/// The kernel lists an IPv6 address before it accepts packets for it. Duplicate address detection makes that moment last.
+/// The kernel lists an IPv6 address before it accepts packets for it. Duplicate address detection makes that moment last
+/// for `delay`, unless the address is added with `nodad`.
+async fn delay_ipv6_addresses(delay: Duration) {
+    outside_and_container();
+    ip("link set other0 up");
+    std::fs::write("/proc/sys/net/ipv6/neigh/eth0/retrans_time_ms", delay.as_millis().to_string()).unwrap();
+    std::fs::write("/proc/sys/net/ipv6/conf/eth0/router_solicitation_delay", "0").unwrap();
+    let has_carrier = async {
+        while !ip("-6 addr show dev eth0").contains("scope link") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(BOUND, has_carrier).await.unwrap();
+}
+
 #[test]
 fn an_ipv6_vip_shows_once_clients_can_connect() {
     isolated("an_ipv6_vip_shows_once_clients_can_connect", || async {
-        outside_and_container();
-        ip("link set other0 up");
-        std::fs::write("/proc/sys/net/ipv6/neigh/eth0/retrans_time_ms", "200").unwrap();
-        std::fs::write("/proc/sys/net/ipv6/conf/eth0/router_solicitation_delay", "0").unwrap();
+        delay_ipv6_addresses(Duration::from_millis(200)).await;
         let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
         let port = std::net::TcpListener::bind("[::]:0").unwrap();
         let (addresses, mut shown) = Addresses::open("eth0", vec![a, b], 0).await.unwrap();
-        let has_carrier = async {
-            while !ip("-6 addr show dev eth0").contains("scope link") {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(BOUND, has_carrier).await.unwrap();
 
         ip(&format!("addr add {b} dev eth0"));
         addresses.add(a, &permit()).await.unwrap();
@@ -395,6 +400,22 @@ fn an_ipv6_vip_shows_once_clients_can_connect() {
             Ok(is_local(&handle, find_interface(&handle, "eth0").await?, b).await)
         });
         assert!(is_known.await.unwrap());
+    });
+}
+
+/// A second for each of them would exceed `BOUND`.
+#[test]
+fn ipv6_vips_that_are_not_set_up_share_one_wait() {
+    isolated("ipv6_vips_that_are_not_set_up_share_one_wait", || async {
+        delay_ipv6_addresses(Duration::from_mins(1)).await;
+        let vips: Vec<Vip> = (1..=16).map(|host| vip(&format!("fd00:77::{host}/128"))).collect();
+        let (_addresses, mut shown) = Addresses::open("eth0", vips.clone(), 0).await.unwrap();
+
+        for vip in &vips {
+            ip(&format!("addr add {vip} dev eth0"));
+        }
+
+        shows(&mut shown, &vips).await;
     });
 }
 

@@ -34,7 +34,7 @@ pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 pub const ABSENCE_TAKES: Duration = Duration::from_secs(3);
 
 /// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
-/// are broken, and for a while afterwards.
+/// are broken, or those members stall, and for a while afterwards.
 const LINKS_DISTRUSTED_FOR: Duration = Duration::from_secs(10);
 const VERDICT_TAKES: Duration = Duration::from_millis(2_500);
 

@@ -142,6 +142,8 @@ pub struct Seat {
     pub has_power: bool,
     pub process: Option<Process>,
     pub lives: u64,
+    /// When the daemon last began to stall, in true time.
+    pub frozen_at: Duration,
     /// The calls that earlier lives dropped when a lease ended.
     dropped_before: u64,
 }
@@ -251,6 +253,7 @@ impl Seat {
             has_power: true,
             process: None,
             lives: 0,
+            frozen_at: Duration::ZERO,
             dropped_before: 0,
         }
     }

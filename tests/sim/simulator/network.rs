@@ -250,10 +250,12 @@ impl Wires {
         self.lock().harmless_delay = election_max * 5 / 8 / 4;
     }
 
-    /// Records that `seat` has kept the messages on all its links waiting until now.
-    pub fn disturb_links_of(&self, seat: usize) {
-        let links = (0..self.principals.len()).map(|other| (link(seat, other), true_now()));
-        self.lock().last_disturbed.extend(links);
+    /// Records that a message between two members was delayed by `delay`, on the wire or in a stalled vipd.
+    pub fn note_delay(&self, a: usize, b: usize, delay: Duration) {
+        let mut net = self.lock();
+        if delay > net.harmless_delay {
+            net.last_disturbed.insert(link(a, b), true_now());
+        }
     }
 
     /// When the link between two members last lost or delayed a message.
@@ -316,10 +318,7 @@ impl Wires {
 
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
         let leg = self.draw_leg(from, to);
-        let mut net = self.lock();
-        if !matches!(leg, Leg::After(delay) if delay <= net.harmless_delay) {
-            net.last_disturbed.insert(link(from, to), true_now());
-        }
+        self.note_delay(from, to, if let Leg::After(delay) = leg { delay } else { Duration::MAX });
         leg
     }
 

@@ -515,11 +515,11 @@ impl World {
                 self.seats[seat].kill(&env, Unsaved::Lost);
                 self.seats[seat].disk.wipe();
             }
-            Act::Freeze { seat } => self.with_process(seat, |process| process.host.freeze()),
+            Act::Freeze { seat } => self.freeze(seat),
             Act::Thaw { seat } => self.thaw(seat),
             Act::PauseHost { seat, lasts } => {
                 env.wires.pause(seat, lasts);
-                self.with_process(seat, |process| process.host.freeze());
+                self.freeze(seat);
                 self.schedule.add(true_now() + lasts, Act::Thaw { seat });
             }
             Act::Isolate { seat } => {
@@ -659,11 +659,26 @@ impl World {
         }
     }
 
-    /// To the other members, a vipd that has stalled looks like a bad link.
+    pub fn freeze(&mut self, seat: usize) {
+        let seat = &mut self.seats[seat];
+        if let Some(process) = seat.process.as_ref().filter(|process| !process.host.is_frozen()) {
+            process.host.freeze();
+            seat.frozen_at = true_now();
+        }
+    }
+
+    /// To the owner, a follower that has stalled looks like a slow link. Its own stall makes every follower look late,
+    /// unless it has lost its lease.
     fn thaw(&self, seat: usize) {
         let Some(process) = &self.seats[seat].process else { return };
-        if process.host.is_frozen() {
-            self.env.wires.disturb_links_of(seat);
+        let (wires, stall) = (&self.env.wires, true_now() - self.seats[seat].frozen_at);
+        match self.owner() {
+            _ if !process.host.is_frozen() => {}
+            Some(owner) if owner != seat => wires.note_delay(owner, seat, stall),
+            Some(_) if stall < self.timing().0 => {
+                (0..self.seats.len()).for_each(|follower| wires.note_delay(seat, follower, stall));
+            }
+            _ => {}
         }
         process.host.thaw();
     }

@@ -195,14 +195,14 @@ fn probes_confirm_a_lost_host_after_a_cut_link() {
     });
 }
 
-/// The owner cannot tell a follower that has stalled from a cut link, so it waits for the probes here too.
+/// The owner cannot tell a follower that has stalled from a cut link.
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
-fn probes_confirm_a_lost_host_after_a_stall_of_the_other_follower() {
-    let plan = Plan { faults: chaos::one_stalls, ..zonal(gray_plan(&[], LastFault::Power)) };
-    assert_holds_with_effect(4 * SEEDS, &plan, |tally| {
-        assert!(tally.losses.longest_own_share() < ms(1_000), "{tally}");
-        tally.has_happened(LOST_AFTER_BAD_LINKS)
+fn a_stall_after_a_stall_of_the_other_follower_is_noticed_late() {
+    // The last fault waits until the follower has its table back, and has to come within ten seconds.
+    let plan = with(zonal(gray_plan(&[], LastFault::Stall)), |c| c.setup.min_hold_s = 3);
+    assert_holds_with_effect(2 * SEEDS, &Plan { faults: chaos::one_stalls, ..plan }, |tally| {
+        tally.losses.longest_own_share() > ms(2_000)
     });
 }
 

@@ -459,6 +459,7 @@ impl World {
                 Err(_) if again > 0 && self.members().iter().any(|m| m.applied.ledger.paused.is_some()) => {
                     again -= 1
                 }
+                // A wiped member waits ten seconds from the owner's start, so it may have got its vote only just now.
                 Err(_)
                     if again > 0 && (was_rejoining || !self.all_vote()) && self.owner_started() > began =>
                 {
@@ -556,7 +557,7 @@ impl World {
             Death::Process => self.seats[owner].kill(&self.env, Unsaved::Kept),
             Death::Power => self.seats[owner].crash(&self.env, Unsaved::Lost),
             // Bypass `act`, which would count this freeze as one of the random faults.
-            Death::Frozen => self.with_process(owner, |process| process.host.freeze()),
+            Death::Frozen => self.freeze(owner),
             Death::CutOff => self.isolate_owner(Cut::Both),
         }
         let target = eni(owner);

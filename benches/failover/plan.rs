@@ -56,9 +56,10 @@ impl Fault {
     ];
 
     /// The faults that are measured with routes that take effect late.
-    pub const WITH_LAG: [Self; 10] = [
+    pub const WITH_LAG: [Self; 11] = [
         Self::BareTransfer,
         Self::Transfer,
+        Self::Restart,
         Self::HaproxyKilled,
         Self::OwnerKilled,
         Self::HaproxyFrozen,

@@ -30,7 +30,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.4
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.11]=c4e0ada4822a18f1522999028683336ad0d24c28
+    [0.12]=2707b30a2e37cafcf6a786afe64817d5a600c78c
 )
 
 # True if what the package is needed for exists, however it was installed.

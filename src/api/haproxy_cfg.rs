@@ -68,7 +68,7 @@ mod tests {
     use crate::problem::Severity;
     use crate::proto::HaproxyCfg;
 
-    /// Each letter is a member's checksum. `w` is a witness, `?` does not know its files, and `o` is an older member.
+    /// Each letter is a member's checksum. `w` is a witness, `?` does not know its files, and `o` has not reported.
     fn members(letters: &str) -> Vec<Member> {
         let member = |(index, letter): (usize, char)| Member {
             name: index.to_string(),

@@ -15,7 +15,7 @@ pub struct Release {
 
 impl Release {
     /// The oldest release that works in a cluster with this one.
-    pub const PREVIOUS: Self = Self { major: 0, minor: 11 };
+    pub const PREVIOUS: Self = Self { major: 0, minor: 12 };
 
     /// Returns the release of `version` if it is older than [`Self::PREVIOUS`]. A version that cannot be parsed, such as
     /// the empty one of a member that has not reported, is not too old.
@@ -42,8 +42,8 @@ mod tests {
     #[test]
     fn versions_before_the_previous_are_too_old() {
         let too_old = |version| Release::too_old(version).map(|release| release.to_string());
-        assert_eq!(["0.1.0", "0.10.12"].map(too_old), [Some("0.1".into()), Some("0.10".into())]);
-        for version in ["0.11.0", "0.12.0", "1.0.0-rc.1", "", "0", "0.x"] {
+        assert_eq!(["0.1.0", "0.11.12"].map(too_old), [Some("0.1".into()), Some("0.11".into())]);
+        for version in ["0.12.0", "0.13.0", "1.0.0-rc.1", "", "0", "0.x"] {
             assert_eq!(too_old(version), None, "{version}");
         }
     }

@@ -77,10 +77,7 @@ fn page(history: &History) -> String {
         let count = history.entries_left_out;
         page.push_str(&format!("older entries left out: {count}; vipctl history -n 0 shows all\n"));
     }
-    let known = match &history.known_since {
-        Some(since) => format!("outages, resets and requests are known since {since}"),
-        None => "this member keeps only the moves, because it is older than 0.12".to_owned(),
-    };
+    let known = format!("outages, resets and requests are known since {}", history.known_since());
     page.push_str(&width.paragraph("", &tone(Tone::Dim, &known)));
     for outage in history.outages.iter().filter(|outage| outage.causes.len() > 1) {
         page.push_str(&format!("\n{}  the causes of this outage\n", tone(Tone::Dim, &outage.at)));

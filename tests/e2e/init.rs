@@ -232,7 +232,6 @@ fn the_previous_releases_directory_is_taken_over() {
     run(r#"
         "$OLD" init --offline az-a=10.0.1.10 az-b=10.0.2.10 az-c=10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a \
             --operators 10.0.9.0/24
-        rm edge/state/pending.json
         "$OLD" certs issue operator alice --dir edge --out people
         "$OLD" certs revoke member az-b --dir edge
         "$OLD" init --offline
@@ -255,29 +254,4 @@ fn the_previous_releases_directory_is_taken_over() {
     run(r#""$OLD" init --offline --renew"#);
     let page = init("");
     assert_eq!((&page["issued"], &page["keyless"]), (&json!([]), &json!([])), "{page}");
-}
-
-/// `git commit -a` takes only the files that an earlier commit had.
-#[test]
-#[ignore = "release: it needs the previous release"]
-fn a_removal_that_the_previous_release_has_planned_stays_on_record() {
-    for left_out in ["", "state/pending.json state/unpruned.json"] {
-        let home = tempfile::tempdir().unwrap();
-        let script = format!(
-            r#"{{
-            "$OLD" init --offline az-a=10.0.1.10 az-b=10.0.2.10 az-c=10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a
-            cd edge; rm state/pending.json; touch aws.added
-            sed -i 's/az-c/az-d/; s/10.0.3.10/10.0.4.10/' group.toml
-            "$OLD" init --offline; rm -f {left_out}; "$NEW" init --offline
-            }} >&2
-            test "$(ls state | xargs)" = 'first.json last.json'; grep -qx former_hosts=10.0.3.10 aws.sh
-            test ! -s aws.added; cat state/last.json"#
-        );
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-ec", &script]).env("OLD", released("vipctl")).env("NEW", INIT[0]);
-        let output = shell.current_dir(home.path()).output().unwrap();
-        assert!(output.status.success(), "{}", text(&output.stderr));
-        let departure = &serde_json::from_slice::<Value>(&output.stdout).unwrap()["departures"][0];
-        assert!(departure["name"] == "az-c" && departure["serials"][0].is_string(), "{departure}");
-    }
 }

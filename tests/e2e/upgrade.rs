@@ -53,6 +53,7 @@ impl Lab {
 
     /// Follows docs/MAINTENANCE.md: installs `vipd`, restarts the member, and waits until it is in service.
     fn restart_with(&self, member: &str, vipd: &Path) {
+        self.wait_for_all_probes();
         self.install_and_stop(member, vipd);
         self.start_and_wait(member);
     }
@@ -77,7 +78,7 @@ impl Lab {
 fn members_upgrade_and_downgrade() {
     let (old, new) = (released("vipd"), programs_dir().join("vipd"));
     let lab = Lab::up_with_program("upgrade", &old, &[]);
-    let mut owner = lab.relay_is_ready();
+    let owner = lab.relay_is_ready();
     let load = lab.load(&owner);
     for vipd in [new, old] {
         let [second, third, last] = owner_last(&owner)[..] else { panic!() };
@@ -88,11 +89,7 @@ fn members_upgrade_and_downgrade() {
             lab.assert_transfer(member, last);
         }
         lab.restart_with(last, &vipd);
-        owner = lab.steady();
-        assert!(
-            others(last).contains(&owner.as_str()),
-            "{last} was the last to go, and handed over to {owner}"
-        );
+        assert_eq!(lab.steady(), last, "the restart of the owner has moved the VIP");
     }
     load.end(&lab, &owner).assert_resets_only_at_swaps(&lab, "upgrade and back", &owner);
     lab.assert_fenced();
@@ -150,7 +147,7 @@ fn a_rolling_upgrade_resets_no_connection() {
         held.push(lab.clients(CLIENTS));
     }
     let owner = lab.steady();
-    assert_ne!(owner, "az-a", "it was the last to go, and handed over");
+    assert_eq!(owner, "az-a", "the restart of the owner has moved the VIP");
     lab.wait_for_effective_routes();
     assert_none_broke(held, "an upgrade");
     load.end(&lab, &owner).assert_none_failed("an upgrade", &owner);
@@ -179,8 +176,7 @@ fn the_relay_limit_holds_across_versions() {
     }
 }
 
-/// Each restart moves a zone's table away and back. Connections that are opened meanwhile stay with the substitute,
-/// through that member's own upgrade too.
+/// Each zone stays with its member, whose HAProxy also accepts connections while no vipd runs there.
 #[test]
 #[ignore = "release: it needs the previous release"]
 fn a_zonal_upgrade_resets_no_connection() {
@@ -199,11 +195,9 @@ fn a_zonal_upgrade_resets_no_connection() {
     let loads = MEMBERS.map(|member| lab.load_from(&client(member), VIP, member));
     let mut held = Vec::from(MEMBERS.map(hold));
     for member in owner_last(&owner) {
+        lab.wait_for_all_probes();
         lab.install_and_stop(member, &programs_dir().join("vipd"));
-        until(&format!("another member serves the zone of {member}"), BOUND, || {
-            let (_, server) = lab.get(&client(member), &format!("{VIP}:8080"), "/")?;
-            holds(server.trim() != member, || server)
-        });
+        lab.reaches(&client(member), VIP, member);
         held.push(hold(member));
         lab.start_and_wait(member);
     }

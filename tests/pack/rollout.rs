@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Instant;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use vipd_model::Release;
 use vipd_testkit::tool::tool;
 
@@ -82,16 +82,13 @@ fn assert_running(operator: &Operator<'_>, hosts: &[Booted], header: &str) {
     }
 }
 
-fn an_upgrade_returns_the_vip(operator: &Operator<'_>, hosts: &[Booted]) {
+fn an_upgrade_moves_nobody(operator: &Operator<'_>, hosts: &[Booted]) {
     let upgrade = format!("vipctl rollout package {}", package().display());
     assert!(hosts[0].ok(&["vipd", "--version"]).contains(&Release::PREVIOUS.to_string()));
+    let last_move = status(operator)["last_move"]["at"].clone();
     roll(operator, &upgrade, 0);
     let status = status(operator);
-    assert!(
-        status["owner"] == "az-a"
-            && status["last_move"]["to"] == "az-a"
-            && status["last_move"]["from"].is_string()
-    );
+    assert_eq!((&status["owner"], &status["last_move"]["at"]), (&json!("az-a"), &last_move));
     assert!(
         status["members"]
             .as_array()
@@ -113,7 +110,7 @@ fn a_good_file_keeps_its_owner_and_mode(operator: &Operator<'_>, hosts: &[Booted
     operator.ok(&format!("cat >haproxy.cfg <<'END'\n{new}END"));
     let request = "--try 'curl -fsSi $ADDRESS | grep x-file'";
     let page = roll(operator, &format!("vipctl rollout haproxy haproxy.cfg {request}"), 0);
-    assert_eq!(page["order"], serde_json::json!(["az-b", "az-c", "az-a"]));
+    assert_eq!(page["order"], json!(["az-b", "az-c", "az-a"]));
     assert_running(operator, hosts, "one");
     assert_eq!(hosts[1].ok(&["stat", "-c", "%U:%G %a", FILE]), "root:haproxy 640\n");
     assert_eq!(hosts[1].ok(&["cat", &format!("{FILE}.old")]), old);
@@ -220,7 +217,7 @@ fn a_host_that_is_down_is_skipped(operator: &Operator<'_>, hosts: &[Booted]) {
 fn rollouts_fail_no_request() {
     under_load_after("rollout", "10.0.3.10", install_previous_release, |operator, hosts| {
         let hosts = &hosts[..3];
-        an_upgrade_returns_the_vip(operator, hosts);
+        an_upgrade_moves_nobody(operator, hosts);
         hosts[2].ok(&["sh", "-ec", CONTAINER]);
         a_good_file_keeps_its_owner_and_mode(operator, hosts);
         bad_files_leave_the_old_one(operator, hosts);

@@ -109,7 +109,7 @@ pub enum Command {
         at: WallMs,
     },
     Resume,
-    /// Stored logs have this entry, and an owner of 0.11 proposes it before its first assignment. No decision depends on it.
+    /// Only stored logs have this entry. No decision depends on it.
     AllUpgraded,
     /// Replaces the current assignment, provided that its version is still `version`. A `layout` of `None` means single
     /// routing.

@@ -39,7 +39,6 @@ pub async fn exchange_now(timeline: &Timeline, consensus: &Consensus) -> bool {
     !members.is_empty()
 }
 
-/// A member of 0.11 reports no digest.
 fn differing_members(timeline: &Timeline, consensus: &Consensus) -> Vec<Name> {
     let own = timeline.digest();
     let mut members = Vec::new();

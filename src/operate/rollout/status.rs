@@ -1,4 +1,4 @@
-//! What a rollout reads from the JSON of `vipctl status`. Version 0.11 has each of these fields.
+//! What a rollout reads from the JSON of `vipctl status`.
 
 use serde::Deserialize;
 use vipd_model::Name;

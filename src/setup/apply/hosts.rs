@@ -1,7 +1,7 @@
 //! Looks at the hosts over SSH, and runs commands there.
 //!
-//! A look is two commands that change nothing, and that version 0.11 has too: a dry run of `vipctl install` shows how the
-//! host differs from its bundle, and `vipctl status` shows the cluster.
+//! A look is two commands that change nothing: a dry run of `vipctl install` shows how the host differs from its
+//! bundle, and `vipctl status` shows the cluster.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -49,8 +49,7 @@ struct DryRun {
     written: Vec<PathBuf>,
     action: String,
     warnings: Vec<String>,
-    /// Version 0.11 does not say.
-    outdated: Option<bool>,
+    outdated: bool,
 }
 
 #[derive(Deserialize)]
@@ -164,13 +163,6 @@ impl Hosts {
         let writes = |path: Option<&Path>| run.written.iter().any(|written| Some(written.as_path()) == path);
         let is_running = run.action != "start";
         let (lack_key, lack_list) = (writes(config.tls.key.as_deref()), writes(config.tls.crl.as_deref()));
-        if is_running && writes(config.tls.ca.as_deref()) && run.outdated.is_none() {
-            let cause =
-                "the bundle has another CA than the running vipd, and version 0.11 would take it unchecked";
-            let next =
-                "get the newest copy of the directory. For a new CA, see MAINTENANCE.md, \"Replace the CA\"";
-            return (refusal(Error::new(Kind::Refused, cause, next)), config.admin_socket);
-        }
         let files = Files {
             is_running,
             is_fresh: !is_running && run.changes.is_empty() && writes(Some(Path::new(CONFIGURATION))),
@@ -179,7 +171,7 @@ impl Hosts {
             lack_list,
             need_restart: run.action == "restart" && !keep_configuration,
             keep_configuration,
-            are_newer: run.outdated == Some(true),
+            are_newer: run.outdated,
             warnings: run.warnings,
         };
         let socket = match run.changes.iter().find(|change| change.key == "admin.socket") {
@@ -288,7 +280,7 @@ fn parse<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
     })
 }
 
-/// The advice is the only sign by which version 0.11 says that the host needs a key.
+/// The advice is the only sign by which `vipctl install` says that the host needs a key.
 fn refusal(error: Error) -> Sight {
     Sight::Refusal { needs_key: error.next.contains("--renew"), error }
 }

@@ -89,7 +89,7 @@ pub(super) struct View {
     pub members: Vec<Member>,
 }
 
-/// A member in the JSON of `vipctl status`. Version 0.11 has each of these fields.
+/// A member in the JSON of `vipctl status`.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Member {
     pub name: Name,

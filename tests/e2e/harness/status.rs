@@ -28,8 +28,6 @@ pub struct Status {
     pub leader: Option<String>,
     pub owner: Option<String>,
     pub state: String,
-    /// Older versions omit this field.
-    #[serde(default)]
     pub clients: String,
     #[serde(default)]
     pub routing: String,

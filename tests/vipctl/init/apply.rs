@@ -64,11 +64,10 @@ impl Machine {
         self.write("status", &json!({"cluster": "edge", "owner": "az-a", "members": members}));
     }
 
-    /// Makes the host report that it lacks `file` of `/etc/vipd`. A host with 0.11 does not say whether the bundle is outdated.
+    /// Makes the host report that it lacks `file` of `/etc/vipd`.
     fn set_lacking(&self, host: &str, file: &str) {
         let written = [format!("/etc/vipd/{file}")];
-        let page =
-            json!({"changes": [], "discarded": [], "written": written, "action": "reload", "warnings": []});
+        let page = json!({"changes": [], "discarded": [], "written": written, "action": "reload", "warnings": [], "outdated": false});
         self.write(&format!("dry-{host}"), &page);
     }
 
@@ -175,7 +174,6 @@ async fn a_failed_step_stops_the_run_and_names_what_is_missing() {
     assert_eq!(machine.run_with_ssh(&format!("unset SSH; {}", outcome.advice("SSH="))).code, 0);
 }
 
-/// Version 0.11 exits with 0 when it holds a list back.
 #[tokio::test]
 async fn a_step_without_an_effect_is_no_success() {
     let machine = Machine::running().await;
@@ -286,18 +284,6 @@ async fn an_advised_option_comes_with_its_whole_command() {
 }
 
 #[tokio::test]
-async fn a_running_host_with_0_11_gets_no_other_ca() {
-    let machine = Machine::running().await;
-    machine.set_lacking(HOSTS[2], "ca.pem");
-    let outcome = machine.run_with_ssh("sh edge/apply.sh");
-    assert!(
-        outcome.code == 1 && outcome.calls.is_empty() && outcome.said.contains("another CA"),
-        "{}",
-        outcome.said
-    );
-}
-
-#[tokio::test]
 async fn only_a_takeover_leaves_further_settings_on_a_host() {
     for (record, new, code) in [
         ("vipd.toml.installed", json!(null), 0),
@@ -310,7 +296,7 @@ async fn only_a_takeover_leaves_further_settings_on_a_host() {
             "changes": [{"key": "health.fall", "old": 7, "new": new}],
             "discarded": [{"key": "health.fall", "old": null, "new": 7}],
             "written": ["/etc/vipd/vipd.toml", "/etc/vipd/member.key", format!("/etc/vipd/{record}")],
-            "action": "reload", "warnings": [],
+            "action": "reload", "warnings": [], "outdated": false,
         });
         machine.write("discarding-10.0.2.10", &page);
         let outcome = machine.run_with_ssh("sh edge/apply.sh");
@@ -421,6 +407,29 @@ async fn a_change_that_0_11_has_begun_is_finished() {
         "{said}"
     );
     machine.shell("test ! -e edge/state/progress");
+}
+
+#[tokio::test]
+async fn a_removal_that_0_11_has_planned_stays_on_record() {
+    for left_out in ["", "state/pending.json state/unpruned.json"] {
+        let machine = Machine::with_group().await;
+        let last_run = || serde_json::from_str::<Value>(&machine.read("edge/state/last.json")).unwrap();
+        let before = last_run()["setup"].clone();
+        machine.plan(AZ_C, AZ_D).await;
+        let old = json!({"name": "az-c", "address": "10.0.3.10", "is_witness": false});
+        let steps = json!(["Prepare", {"Drain": {"via": "10.0.1.10", "old": old}}, "Prune"]);
+        machine
+            .write("edge/state/last.json", &json!({"setup": last_run()["setup"], "crl": 0, "steps": steps}));
+        machine.write("edge/state/pending.json", &json!({"setup": before, "crl": 0, "steps": []}));
+        machine.write("edge/state/unpruned.json", &json!([before]));
+        machine.shell(&format!("cd edge; rm -f {left_out}; : >aws.added"));
+
+        machine.vipctl("init --offline");
+        assert_eq!(machine.shell("ls edge/state | xargs").trim(), "first.json last.json");
+        machine.shell("grep -qx former_hosts=10.0.3.10 edge/aws.sh; test ! -s edge/aws.added");
+        let departure = &last_run()["departures"][0];
+        assert!(departure["name"] == "az-c" && departure["serials"][0].is_string(), "{departure}");
+    }
 }
 
 #[tokio::test]

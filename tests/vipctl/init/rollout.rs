@@ -27,7 +27,7 @@ echo "$member $step" >>log
 case $step in
 status) cat status ;;
 boot) fact boot "$(cat "boot of $member" 2>/dev/null)" ;;
-check) fact path /etc/haproxy/haproxy.cfg; fact version 0.12.0-1 ;;
+check) fact path /etc/haproxy/haproxy.cfg; fact version 0.13.0-1 ;;
 verify) fact is_new yes ;;
 esac
 "#;
@@ -61,7 +61,7 @@ impl Site {
         let mut status = steady();
         for (member, address) in status.members.iter_mut().zip(HOSTS) {
             member.peer = format!("{address}:7400");
-            member.version = "0.11.0".to_owned();
+            member.version = "0.12.0".to_owned();
         }
         change(&mut status);
         self.put(file, &serde_json::to_string(&status).unwrap());
@@ -392,7 +392,7 @@ async fn wrong_files_and_versions_are_refused() {
     site.roll(&["haproxy", "missing.cfg"]).await.assert_fails(2, "No such file");
     site.roll(&["package", "new.cfg"]).await.assert_fails(2, "neither a .deb nor an .rpm");
     site.roll(&["run", " "]).await.assert_fails(2, "the command is empty");
-    for (version, advice) in [("0.10.3", "Skip a version"), ("0.13.0", "Downgrade")] {
+    for (version, advice) in [("0.11.3", "Skip a version"), ("0.14.0", "Downgrade")] {
         site.set_status("status", |status| status.members[1].version = version.into());
         site.roll(&["package", "vipd.deb"]).await.assert_fails(4, advice);
     }

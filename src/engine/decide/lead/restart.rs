@@ -39,7 +39,7 @@ pub enum NoRestart {
     Unprobed,
     #[error("the routes need an owner meanwhile, or the cluster has no majority")]
     Unsettled,
-    #[error("another member has not confirmed that it waits, which vipd 0.11 never does")]
+    #[error("another member has not confirmed that it waits")]
     Unconfirmed,
 }
 

@@ -2,6 +2,7 @@
 # Runs the tests (docs/internals/TESTING.md), and installs what they need. A failed step does not end the run.
 #   ./cluster/test.sh [STEP...]            the default tier, which CI runs: every feature at least once
 #   ./cluster/test.sh release [STEP...]    the release tier: also the slow tests, the searches and the fuzzers
+#   ./cluster/test.sh variants [NAME...]   every test in tests/e2e/NAME.rs with its variants, or the variants of all features
 #   ./cluster/test.sh quick                only what needs no root and installs nothing
 set -euo pipefail
 
@@ -89,6 +90,25 @@ step_slow-e2e() {
     VIPD_TOOLS="$VIPD_TOOLS released" VIPD_IGNORED=--ignored run_e2e
 }
 
+# e2e_tests_of MODULE...: lists the tests in these modules, because run-tests.sh accepts only whole names.
+e2e_tests_of() {
+    local IFS='|'
+    run_tests --test e2e -- --list | sed -nE "s/^(($*)::.*): test\$/\1/p"
+}
+
+step_variants() {
+    local tests
+    step_programs
+    export VIPD_TOOLS="$VIPD_TOOLS released"
+    if ((${#features[@]} == 0)); then
+        VIPD_MARKS=variant VIPD_IGNORED=--ignored run_e2e
+        return
+    fi
+    export VIPD_MARKS+='|variant'
+    mapfile -t tests < <(e2e_tests_of "${features[@]}")
+    ((${#tests[@]})) && run_e2e -- "${tests[@]}"
+}
+
 # The tests that depend most on HAProxy's behaviour, once more. The tests and the lab find HAProxy on the PATH.
 step_newest-haproxy() {
     local tests failure=0
@@ -96,9 +116,8 @@ step_newest-haproxy() {
     PATH="$(setup_tools_dir)/newest-haproxy/bin:$PATH"
     haproxy -v
     RUST_TEST_THREADS=4 run_tests --test health || failure=1
-    # run-tests.sh accepts only whole names.
-    mapfile -t tests < <(run_tests --test e2e -- --list |
-        sed -nE 's/^((declared_services|haproxy|haproxy_busy|haproxy_cfg|haproxy_pages|load_balancer|recipes|verdict)::.*): test$/\1/p')
+    export VIPD_MARKS+='|variant'
+    mapfile -t tests < <(e2e_tests_of declared_services haproxy haproxy_{busy,cfg,pages} load_balancer recipes verdict)
     run_e2e -- "${tests[@]}"
     return "$failure"
 }
@@ -174,17 +193,32 @@ summary() {
     fi
     printf '\nerror: these steps have failed: %s\n' "${failed[*]}"
     grep -hE '^test .* \.\.\. FAILED' "${files[@]}" || true
-    echo "next: fix them, and repeat only these: ./cluster/test.sh ${VIPD_TIER:+$VIPD_TIER }${failed[*]}"
+    if [[ "${failed[*]}" == variants ]]; then
+        echo "next: fix them, and repeat only their features: ./cluster/test.sh variants NAME..."
+    else
+        echo "next: fix them, and repeat only these: ./cluster/test.sh ${VIPD_TIER:+$VIPD_TIER }${failed[*]}"
+    fi
     return 1
 }
 
 export VIPD_TIER='' VIPD_MARKS=test.sh VIPD_IGNORED=''
-is_quick=0 tools=("${DEFAULT_TOOLS[@]}")
+is_quick=0 features=() tools=("${DEFAULT_TOOLS[@]}")
 case "${1:-}" in
 quick) known=("${QUICK[@]}") is_quick=1 && shift ;;
 release) known=("${RELEASE[@]}") tools=("${RELEASE_TOOLS[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release' && shift ;;
+variants)
+    known=(variants) features=("${@:2}") tools=("${RELEASE_TOOLS[@]}") VIPD_TIER=release VIPD_MARKS='test.sh|release'
+    set --
+    ;;
 *) known=("${DEFAULT[@]}") ;;
 esac
+for feature in "${features[@]}"; do
+    if ! grep -qsx '#\[test\]' "tests/e2e/$feature.rs"; then
+        echo "error: there are no tests in tests/e2e/$feature.rs" >&2
+        echo "next: name a file of that directory without its ending, as in ./cluster/test.sh variants zonal" >&2
+        exit 2
+    fi
+done
 export VIPD_TOOLS="${tools[*]}"
 if (($#)); then steps=("$@"); else steps=("${known[@]}"); fi
 for step in "${steps[@]}"; do

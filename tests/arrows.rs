@@ -101,7 +101,7 @@ fn every_ignored_test_says_who_runs_it() {
     assert!(lines.lines().count() > 100, "{lines}");
     for line in lines.lines() {
         assert!(
-            ["\"test.sh: ", "\"release: ", "\"by hand: ", "\"run by "]
+            ["\"test.sh: ", "\"release: ", "\"variant: ", "\"by hand: ", "\"run by "]
                 .iter()
                 .any(|reason| line.contains(reason)),
             "{line}"

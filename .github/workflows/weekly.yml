@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [simulation, programs e2e slow-e2e, adapters packages newest-haproxy]
+        arguments: [release simulation, release programs e2e slow-e2e, release adapters packages newest-haproxy, variants]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.100-bookworm
@@ -36,4 +36,4 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: mount -o remount,exec /dev/shm
-      - run: ./cluster/test.sh release ${{ matrix.steps }}
+      - run: ./cluster/test.sh ${{ matrix.arguments }}

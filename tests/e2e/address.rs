@@ -72,7 +72,7 @@ impl Lab {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_70_only_the_owner_adopts_the_address() {
     let lab = Lab::up("adopt");
     let owner = lab.steady();
@@ -159,7 +159,7 @@ fn fault_72_the_address_lifetime_is_restored() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_75_a_missing_interface_bars_a_member() {
     let lab =
         Lab::up_with("nolink", &["--no-vipd", "--set", "tls.insecure=true", "--set", "vip.interface=vip0"]);
@@ -197,7 +197,7 @@ fn fault_75_a_missing_interface_bars_a_member() {
 /// With vipd's blackhole rule, a host without the VIP sees such a packet once. Without the rule, the packet loops until
 /// its TTL expires.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_77_packets_do_not_loop() {
     // Switch forwarding off. Otherwise the host would send the packet into the tunnel before the rule applies.
     let lab = Lab::up_with("loop", &["--set", "relay.limit_s=0"]);
@@ -283,7 +283,7 @@ fn release_policy_drops_the_address_without_a_majority() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_unconfigured_vip_is_removed() {
     let (kept, former) = (format!("{VIP}/32"), "192.168.77.11/32");
     let lab = Lab::up_with("formervip", &["--routing", "zonal", "--vip", &kept, "--vip", former]);

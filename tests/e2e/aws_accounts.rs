@@ -33,7 +33,7 @@ fn an_unmanaged_vip_route_is_reported() {
 
 /// The host has no role. Its AWS profile names a program that prints the keys.
 #[test]
-#[ignore = "release: it covers a less common AWS setup"]
+#[ignore = "variant: it covers a less common AWS setup"]
 fn credentials_come_from_a_credential_process() {
     let lab = Lab::up("process");
     let first = lab.steady();
@@ -60,7 +60,7 @@ fn fault_44_a_route_changes_after_a_failed_renewal() {
 
 /// The SDK retries a server error, so each renewal also takes longer than a call to EC2 may.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_44_a_route_changes_after_a_slow_failed_renewal() {
     fail_over_without_renewal("slowrenewal", &["imds", "off"]);
 }
@@ -136,7 +136,7 @@ fn failover_works_through_a_proxy() {
 
 /// The proxy variable may be meant for other programs. Here it names the discard port, on which nothing listens.
 #[test]
-#[ignore = "release: it covers a less common AWS setup"]
+#[ignore = "variant: it covers a less common AWS setup"]
 fn a_broken_proxy_is_bypassed() {
     let lab = Lab::up_with("noproxy", &["--proxy", "http://10.0.0.2:9"]);
     let first = lab.steady();
@@ -148,7 +148,7 @@ fn a_broken_proxy_is_bypassed() {
 }
 
 #[test]
-#[ignore = "release: it covers a less common AWS setup"]
+#[ignore = "variant: it covers a less common AWS setup"]
 fn a_propagated_route_counts_as_missing() {
     let lab = Lab::up("propagated");
     let owner = lab.steady();
@@ -166,7 +166,7 @@ fn a_propagated_route_counts_as_missing() {
 }
 
 #[test]
-#[ignore = "release: it covers a less common AWS setup"]
+#[ignore = "variant: it covers a less common AWS setup"]
 fn a_denial_in_china_names_the_policy() {
     let lab = Lab::up_with("china", &["--region", "cn-north-1"]);
     let owner = lab.steady();
@@ -187,7 +187,7 @@ fn a_denial_in_china_names_the_policy() {
 /// An Auto Scaling group starts the new host with the same name, an empty data directory and a new address. The lab's
 /// fourth host plays that part.
 #[test]
-#[ignore = "release: it covers a less common AWS setup"]
+#[ignore = "variant: it covers a less common AWS setup"]
 fn a_replaced_host_advises_member_replace() {
     let lab = Lab::up_with("otherhost", &["--no-vipd", "--zones", "4"]);
     let dir = lab.dir.join("az-c");

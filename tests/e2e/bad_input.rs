@@ -84,7 +84,7 @@ fn assert_cause_and_next(json: &Value, kind: &str, word: &str) {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_54_an_invalid_transfer_exits_4() {
     let lab = Lab::up("refuse");
     let owner = lab.steady();
@@ -112,7 +112,7 @@ fn fault_54_an_invalid_transfer_exits_4() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_69_status_without_a_majority_exits_3() {
     let lab = Lab::up("quorum");
     let owner = lab.steady();
@@ -143,7 +143,7 @@ fn fault_69_status_without_a_majority_exits_3() {
 
 /// A follower forwards commands to the leader. If every vipd is frozen, each command fails within its timeout.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_69_commands_to_frozen_members_time_out() {
     let lab = Lab::up("still");
     let owner = lab.steady();
@@ -167,7 +167,7 @@ fn fault_69_commands_to_frozen_members_time_out() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_59_a_vip_inside_the_vpc_exits_2() {
     let lab = Lab::up_with(
         "incidr",
@@ -185,7 +185,7 @@ fn fault_59_a_vip_inside_the_vpc_exits_2() {
 /// A member does not ask IMDS if its file names its zone and interface. It then learns the VPC's CIDRs from the route
 /// tables.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_59_the_vpc_check_needs_no_imds() {
     let lab = Lab::up_with(
         "incidreni",
@@ -215,7 +215,7 @@ fn fault_59_the_vpc_check_needs_no_imds() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests stored data"]
 fn fault_08_a_locked_data_directory_exits_2() {
     let lab = Lab::up("second");
     lab.steady();

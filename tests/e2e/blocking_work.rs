@@ -37,13 +37,13 @@ fn the_lease_survives_blocked_nftables() {
 
 /// Requests about interfaces and addresses wait for the RTNL lock.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_lease_survives_blocked_rtnetlink() {
     assert_owner_survives_stall("rtnllock", "net.send");
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_lease_survives_slow_parsing() {
     assert_owner_survives_stall("parsing", "vpc.parsed");
 }

@@ -29,19 +29,9 @@ fn three_members_form_one_cluster() {
     lab.assert_fenced();
 }
 
-#[test]
-#[ignore = "release: a variant of a case in the default tier"]
-fn fault_40_missing_routes_are_created_if_allowed() {
-    let lab = Lab::up_with("create", &["--initial-route", "none", "--set", "aws.create_missing=true"]);
-    let owner = lab.steady();
-    lab.client_reaches(&owner);
-    assert!(lab.swaps().iter().all(|c| c.action == "CreateRoute"));
-    lab.assert_fenced();
-}
-
 /// Every VIP has a route in every table and an address on the owner's interface, and all of them move.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn ipv4_and_ipv6_vips_move_together() {
     let vips = ["192.168.77.10/32", "192.168.77.11/32", "fd00:77::10/128"];
     let mut options = vec!["--initial-route", "none", "--set", "aws.create_missing=true"];
@@ -65,6 +55,7 @@ fn ipv4_and_ipv6_vips_move_together() {
         owner
     };
     let first = on("az-a");
+    assert!(lab.swaps().iter().all(|call| call.action == "CreateRoute"));
     let second = others(&first)[0];
     lab.wait_until_accepts_moves(&first, second);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);

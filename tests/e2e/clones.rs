@@ -99,7 +99,7 @@ fn start_reported_clone_of(lab: &Lab, original: &str) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn a_clone_cannot_replace_its_original() {
     let lab = lab_with_a_spare_host("twins");
     until("a follower has a clone", 6 * BOUND, || start_reported_clone_of(&lab, others(&settle(&lab))[0]));

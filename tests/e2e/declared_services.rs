@@ -77,7 +77,7 @@ fn a_lost_port_fails_in_service_and_clients_return() {
 }
 
 #[test]
-#[ignore = "release: a unit test proves that the report fits"]
+#[ignore = "variant: a unit test proves that the report fits"]
 fn clients_fail_over_with_every_port_declared() {
     whole("so many ports load the machine");
     // Each health check looks at every port, which takes an unoptimized vipd longer than the usual interval.

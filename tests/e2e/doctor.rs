@@ -57,7 +57,7 @@ fn doctor_passes_a_healthy_cluster() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn doctor_reports_a_silent_member() {
     let lab = Lab::up("docsilent");
     let owner = lab.steady();
@@ -89,7 +89,7 @@ fn wait_for_newest_line(lab: &Lab, member: &str, peer: &str, wanted: &str) {
 /// The test sets the longest EC2 timeout that the configuration allows. The member that vipctl asks must limit the time
 /// of its own examination, as it does for the other members.
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn fault_26_doctor_finishes_while_ec2_hangs() {
     let lab = Lab::up_with("dochangs", &["--set", "aws.attempt_timeout_ms=60000"]);
     let owner = lab.steady();
@@ -113,7 +113,7 @@ fn fault_26_doctor_finishes_while_ec2_hangs() {
 
 /// The member's role may read the routes, and lacks only ReplaceRoute.
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn fault_38_doctor_shows_the_missing_permission() {
     let lab = Lab::up("denyone");
     let first = lab.steady();
@@ -145,7 +145,7 @@ fn fault_38_doctor_shows_the_missing_permission() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_47_an_unknown_table_is_reported() {
     let tables = "aws.route_tables=[\"rtb-0a\", \"rtb-0b\", \"rtb-0c\", \"rtb-0dead\"]";
     let lab = Lab::up_with("wrongtable", &["--set", tables]);
@@ -167,7 +167,7 @@ fn fault_47_an_unknown_table_is_reported() {
 
 /// Only one of three members runs. Operators need the doctor most at such a first start.
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn doctor_works_before_the_cluster_forms() {
     let lab = Lab::up_with("docalone", &["--no-vipd"]);
     lab.ok(&["ec2", "eni", "az-a", "--source-dest-check", "on"]);
@@ -203,7 +203,7 @@ fn doctor_works_before_the_cluster_forms() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_48_the_source_dest_check_bars_a_member() {
     let lab = Lab::up_with("srcdst", &["--no-vipd"]);
     lab.ok(&["ec2", "eni", "az-b", "--source-dest-check", "on"]);
@@ -231,7 +231,7 @@ fn fault_48_the_source_dest_check_bars_a_member() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn vipd_can_disable_the_source_dest_check() {
     let lab = Lab::up_with("srcfix", &["--no-vipd", "--set", "aws.source_dest_check=fix"]);
     for member in MEMBERS {
@@ -272,7 +272,7 @@ fn vipd_can_disable_the_source_dest_check() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn fault_62_differing_tables_are_reported() {
     let lab = Lab::up_with("differ", &["--set", "c:aws.route_tables=[\"rtb-0a\", \"rtb-0b\"]"]);
     let words = "rtb-0c is in [aws] of az-a, az-b, not of az-c";
@@ -289,7 +289,7 @@ fn fault_62_differing_tables_are_reported() {
 /// The members refuse a member of another cluster, and that member logs the reason. The test runs without TLS, because
 /// the handshake would already reject a certificate of the wrong cluster.
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn fault_62_another_cluster_name_is_refused() {
     let lab = Lab::up_with("othername", &["--set", "tls.insecure=true", "--set", "c:cluster=other"]);
     lab.wait_for_log("az-c", "is of cluster edge, not other");
@@ -298,7 +298,7 @@ fn fault_62_another_cluster_name_is_refused() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn fault_84_doctor_explains_a_failed_bind() {
     let lab = Lab::up("nobind");
     let owner = lab.steady();

@@ -36,7 +36,7 @@ fn own_address(member: &str, port: u16) -> String {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: no other test in the lab has this case"]
 fn doctor_reports_a_host_firewall() {
     let lab = Lab::up_with("firewall", &["--vip", "192.168.77.10/32", "--vip", "fd00:77::10/128"]);
     let steady_owner =
@@ -62,7 +62,7 @@ fn doctor_reports_a_host_firewall() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn doctor_reports_a_bind_to_loopback() {
     let lab = Lab::up("tied");
     let standby = others(&lab.steady())[0];
@@ -98,7 +98,7 @@ fn connection_from(source: SocketAddr) -> (TcpStream, TcpStream) {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "variant: it checks one more finding of the doctor"]
 fn vipd_starts_although_its_ports_are_busy() {
     let lab = Lab::up_with("busyports", &["--no-vipd"]);
     let metrics = "127.0.0.1:9407";
@@ -125,7 +125,7 @@ fn vipd_starts_although_its_ports_are_busy() {
 }
 
 #[test]
-#[ignore = "release: it checks one more finding of the doctor"]
+#[ignore = "release: no other test in the lab has this case"]
 fn vipd_waits_for_a_late_address() {
     let lab = Lab::up_with("notlocal", &["--no-vipd", "--set", "metrics.listen=192.0.2.1:9407"]);
     let (own, addresses) = ("10.0.3.10/24", |member, change, address| {

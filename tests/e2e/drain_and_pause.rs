@@ -29,7 +29,7 @@ fn vipctl_ok(lab: &Lab, member: &str, arguments: &[&str]) -> Value {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests stored data"]
 fn fault_54_and_69_a_drained_member_never_owns() {
     let lab = Lab::up("drain");
     let first = lab.steady();
@@ -78,7 +78,7 @@ fn fault_54_and_69_a_drained_member_never_owns() {
 
 /// The member's last report is less than a second old, but its closed lifeline shows that it is dead.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_54_a_just_killed_member_is_no_target() {
     let lab = Lab::up("deadtarget");
     let first = lab.steady();
@@ -146,7 +146,7 @@ fn a_pause_holds_the_vip() {
 
 /// The ledger stores the pause, as it does a drain.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests stored data"]
 fn a_pause_survives_restarts() {
     let lab = Lab::up("pausekept");
     let first = lab.steady();
@@ -205,7 +205,7 @@ fn failback_returns_to_the_highest_priority() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_69_orders_without_a_majority_exit_3() {
     let lab = Lab::up("orders");
     let owner = lab.steady();

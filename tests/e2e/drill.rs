@@ -80,7 +80,7 @@ fn interrupt(watch: Child) -> (Option<i32>, String) {
 
 /// `drill --watch` itself moves nothing.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_watch_measures_a_fault() {
     let lab = Lab::up("drillwatch");
     lab.relay_is_ready();
@@ -124,7 +124,7 @@ fn a_watch_measures_a_fault() {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_drill_reports_broken_connections() {
     let lab = Lab::up("drillbad");
     lab.relay_is_ready();
@@ -148,7 +148,7 @@ fn a_drill_reports_broken_connections() {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_drill_counts_resets_without_forwarding() {
     let lab = Lab::up_with("drillreset", &["--set", "relay.limit_s=0"]);
     for protocol in [&["--path", "/"][..], &["--tcp"]] {
@@ -165,7 +165,7 @@ fn causes(leg: &Value) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_drill_blames_hanging_connections_on_tracking() {
     let lab = Lab::up("drillhang");
     let owner = lab.relay_is_ready();
@@ -189,7 +189,7 @@ fn a_drill_blames_hanging_connections_on_tracking() {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_drill_names_an_unreachable_member() {
     let lab = Lab::up("drillcut");
     let to = others(&lab.relay_is_ready())[0];
@@ -213,7 +213,7 @@ fn wait_for_zonal_service(lab: &Lab) -> String {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_zonal_drill_drains_and_undrains() {
     let lab = Lab::up_with("drillzonal", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
     let owner = wait_for_zonal_service(&lab);
@@ -242,7 +242,7 @@ fn a_zonal_drill_drains_and_undrains() {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn an_interrupted_zonal_drill_undrains_the_member() {
     let lab = Lab::up_with("drillint", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
     let owner = wait_for_zonal_service(&lab);
@@ -264,7 +264,7 @@ fn an_interrupted_zonal_drill_undrains_the_member() {
 }
 
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn an_elastic_ip_drill_needs_force() {
     for (routing, moves) in [("single", 2), ("zonal", 1)] {
         let options =
@@ -293,7 +293,7 @@ fn an_elastic_ip_drill_needs_force() {
 
 /// The measured lag must include the time in which the new path drops packets.
 #[test]
-#[ignore = "release: it drills one more case, and each drill takes half a minute"]
+#[ignore = "variant: it drills one more case, and each drill takes half a minute"]
 fn a_drill_tolerates_a_slow_call() {
     const DROP_TIME: Duration = Duration::from_secs(8);
     let lab =

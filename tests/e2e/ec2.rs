@@ -21,7 +21,7 @@ fn a_changed_route_is_repaired() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_39_a_failing_table_blocks_no_other() {
     let lab = Lab::up("onefails");
     let first = lab.steady();
@@ -48,7 +48,7 @@ fn fault_39_a_failing_table_blocks_no_other() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_40_a_missing_route_is_only_reported() {
     let lab = Lab::up("missing");
     let owner = lab.steady();
@@ -77,7 +77,7 @@ fn fault_40_a_missing_route_is_only_reported() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_37_a_lost_response_does_no_harm() {
     let lab = Lab::up("lost");
     let first = lab.steady();
@@ -95,7 +95,7 @@ fn fault_37_a_lost_response_does_no_harm() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_43_repeated_route_changes_are_reported() {
     let lab = Lab::up("contend");
     let owner = lab.steady();
@@ -167,7 +167,7 @@ fn tags_add_and_remove_managed_tables() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_38_status_shows_the_missing_policy() {
     let lab = Lab::up("denied");
     let owner = lab.relay_is_ready();

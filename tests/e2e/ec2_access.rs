@@ -22,7 +22,7 @@ fn wait_for_another_owner(lab: &Lab, first: &str) -> String {
 
 /// Another member has to take over to change the route.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_drain_succeeds_without_the_owners_ec2_access() {
     let (lab, first) = Lab::zonal("noec2drain", &LONG_CHECK_TIMEOUT);
     let [drained, third] = others(&first)[..] else { unreachable!() };
@@ -37,7 +37,7 @@ fn a_drain_succeeds_without_the_owners_ec2_access() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_41_an_owner_without_its_eni_hands_over() {
     let lab = Lab::up("noeni");
     let first = lab.steady();

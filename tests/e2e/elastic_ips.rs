@@ -68,7 +68,7 @@ fn an_elastic_ip_follows_every_move() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_slow_association_is_made_once() {
     let (lab, first) = Lab::with_elastic_ip("eipslow", &LONG_CHECK_TIMEOUT);
     lab.ok(&["ec2", "delay", "3400", "--action", "AssociateAddress"]);
@@ -80,7 +80,7 @@ fn a_slow_association_is_made_once() {
 
 /// Routes are still repaired, and the Elastic IP still moves.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn failing_address_reads_block_nothing() {
     let lab = Lab::up_with("eipread", &["--elastic-ips", "1", "--set", "aws.reconcile_s=1"]);
     let first = lab.steady();
@@ -100,7 +100,7 @@ fn failing_address_reads_block_nothing() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_vip_fails_over_without_secondary_addresses() {
     let none = ["az-a=0", "az-b=0", "az-c=0"].map(|count| ["--secondary-ips", count]).concat();
     let lab = Lab::up_with("eipnone", &[&["--elastic-ips", "1"], &none[..]].concat());
@@ -114,7 +114,7 @@ fn the_vip_fails_over_without_secondary_addresses() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn a_frozen_former_owner_sends_no_call() {
     let (lab, first) = Lab::with_elastic_ip("eipfrozen", &[]);
     lab.ok(&["freeze", &first, "--only", "vipd"]);
@@ -136,7 +136,7 @@ fn a_frozen_former_owner_sends_no_call() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_manually_changed_elastic_ip_is_restored() {
     let (lab, owner) = Lab::with_elastic_ip("eiphand", &["--set", "aws.reconcile_s=1"]);
     let other = others(&owner)[0];
@@ -150,7 +150,7 @@ fn a_manually_changed_elastic_ip_is_restored() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn zonal_routing_accepts_a_manual_association() {
     let (lab, _) =
         Lab::with_elastic_ip("eipstays", &[&["--routing", "zonal"][..], &LONG_CHECK_TIMEOUT].concat());
@@ -176,7 +176,7 @@ fn zonal_routing_accepts_a_manual_association() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_target_needs_a_free_secondary_address() {
     let (lab, owner) = Lab::with_elastic_ip("eipunfit", &["--secondary-ips", "az-c=0"]);
     let (code, refused) = lab.vipctl_json(&owner, &["transfer-leader", "--to", "az-c"]);
@@ -202,7 +202,7 @@ fn a_target_needs_a_free_secondary_address() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_policy_covers_unknown_interfaces() {
     let (lab, owner) = Lab::with_elastic_ip("eippolicy", &[]);
     // The restart makes the others forget the absent member's interface.
@@ -239,7 +239,7 @@ fn status_notices_a_lost_gateway() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn doctor_checks_the_elastic_ip_setup() {
     let (lab, owner) = Lab::with_elastic_ip("eipdoctor", &[]);
     let (_, found) = lab.doctor(&owner);
@@ -271,7 +271,7 @@ fn doctor_checks_the_elastic_ip_setup() {
 
 /// An address returns to its member only after `vipctl rebalance`.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn zonal_routing_spreads_the_elastic_ips() {
     let lab = Lab::up_with(
         "eipzonal",
@@ -306,7 +306,7 @@ fn zonal_routing_spreads_the_elastic_ips() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn removing_an_elastic_ip_leaves_the_other_alone() {
     let lab = Lab::up_with("eipremoved", &[&["--elastic-ips", "2"], &LONG_CHECK_TIMEOUT[..]].concat());
     let owner = lab.steady();
@@ -346,7 +346,7 @@ fn a_drain_waits_until_the_elastic_ips_clients_have_left() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn doctor_reports_a_secondary_source_address() {
     let (lab, _) = Lab::with_elastic_ip("eipsource", &[]);
     let (route, source) = (lab.exec_in("az-a", &["ip", "-4", "route", "show", "default"]), secondary("az-a"));

@@ -48,7 +48,7 @@ fn assert_phases_agree(lab: &Lab, owner: &str, moved: &Value) {
 
 /// The phase `elect` begins with the pre-vote, so it includes the time in which the candidate saves its own vote.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn slow_vote_saves_count_as_election_time() {
     const SAVES: u32 = 150;
     let lab = Lab::up_with_fault_points("elect");
@@ -67,7 +67,7 @@ fn slow_vote_saves_count_as_election_time() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_25_a_cut_off_zone_fails_over() {
     let lab = Lab::up("cut");
     let first = lab.steady();
@@ -113,7 +113,7 @@ fn fault_25_an_isolated_owner_changes_no_route() {
 
 /// No member can take over, so a wrong route stays wrong until the majority is back.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn fault_25_no_route_changes_without_a_majority() {
     let lab = Lab::up("split");
     let owner = lab.steady();
@@ -142,7 +142,7 @@ fn fault_25_no_route_changes_without_a_majority() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_79_the_vip_leaves_a_dead_haproxy() {
     let lab = Lab::up("haproxy");
     let first = lab.steady();
@@ -158,30 +158,9 @@ fn fault_79_the_vip_leaves_a_dead_haproxy() {
     lab.assert_fenced();
 }
 
-#[test]
-#[ignore = "release: a variant of a case in the default tier"]
-fn fault_83_the_vip_waits_for_a_healthy_member() {
-    let lab = Lab::up("sick");
-    let owner = lab.steady();
-    let epoch = lab.status(&owner).unwrap().epoch;
-    let [one, two] = others(&owner)[..] else { unreachable!() };
-    let ill = |s: &Status, m: &str| s.has_problem("unhealthy", m);
-    // Kill the owner's HAProxy last. Otherwise the VIP would move to a member that is still healthy.
-    lab.ok(&["kill", one, "--only", "haproxy"]);
-    lab.ok(&["kill", two, "--only", "haproxy"]);
-    lab.wait_for_status(one, "two are unhealthy", |s| ill(s, one) && ill(s, two));
-    lab.ok(&["kill", &owner, "--only", "haproxy"]);
-    let status =
-        lab.wait_for_status(one, "all are unhealthy", |s| ill(s, &owner) && ill(s, one) && ill(s, two));
-    assert_eq!((status.owner.as_ref(), status.epoch), (Some(&owner), epoch), "{status:?}");
-    lab.ok(&["start", two, "--only", "haproxy"]);
-    assert_eq!(lab.wait_for_takeover_from(&owner), two);
-    lab.assert_fenced();
-}
-
 /// The restart of vipd also covers FAULTS 70.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_04_haproxy_keeps_serving_without_vipd() {
     let lab = Lab::up("vipd");
     let first = lab.steady();
@@ -199,7 +178,7 @@ fn fault_04_haproxy_keeps_serving_without_vipd() {
 /// One follower is unhealthy. The other one is healthy but lags: it stops applying entries, while it still votes and
 /// acknowledges.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_85_a_handover_waits_for_a_lagging_target() {
     let lab = Lab::up_with_fault_points("lagging");
     let owner = lab.steady();

@@ -62,7 +62,7 @@ fn follow_prints_each_state_change() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_restart_changes_no_state() {
     let lab = Lab::up("followrestart");
     let owner = lab.relay_is_ready();

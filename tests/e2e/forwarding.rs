@@ -48,7 +48,7 @@ impl Lab {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_planned_move_tolerates_route_lag() {
     let (lab, first) = Lab::with_stuck_routes("lagmove", &[]);
     let to = others(&first)[0];
@@ -114,7 +114,7 @@ fn forwarding_bypasses_a_frozen_haproxy() {
 
 /// Every member already knows that it cannot reach EC2. Then the HAProxys of two owners die, one after the other.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn failover_works_while_ec2_is_down() {
     let lab = Lab::up_with("ec2down", &["--set", "aws.reconcile_s=1"]);
     let first = lab.relay_is_ready();
@@ -142,7 +142,7 @@ fn failover_works_while_ec2_is_down() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn losing_only_vipd_resets_no_connection() {
     for (name, fault) in [("lagcrash", "kill"), ("lagfreeze", "freeze")] {
         let (lab, first) = Lab::with_stuck_routes(name, &[]);
@@ -162,7 +162,7 @@ fn losing_only_vipd_resets_no_connection() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_wrong_route_fails_no_request() {
     let (lab, owner) = Lab::with_stuck_routes("wrongroute", &[]);
     let wrong = others(&owner)[0];
@@ -179,7 +179,7 @@ fn a_wrong_route_fails_no_request() {
 
 /// The data plane must keep working when the control plane does not.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_routed_member_serves_without_any_vipd() {
     let lab = Lab::up("allgone");
     let first = lab.relay_is_ready();
@@ -192,7 +192,7 @@ fn the_routed_member_serves_without_any_vipd() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn forwarding_continues_without_a_majority() {
     let (lab, first) = Lab::with_stuck_routes("noquorum", &[]);
     lab.ok(&["kill", &first, "--only", "haproxy"]);
@@ -208,7 +208,7 @@ fn forwarding_continues_without_a_majority() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_drain_waits_for_the_routes() {
     let (lab, first) = Lab::with_stuck_routes("lagdrain", &[]);
     let _load = lab.load(&first);
@@ -226,7 +226,7 @@ fn a_drain_waits_for_the_routes() {
 
 /// The router's ICMP "too big" message enters at the new owner, but the former owner has the connection.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_former_owner_learns_the_path_mtu() {
     let lab = Lab::up("narrow");
     let first = lab.relay_is_ready();

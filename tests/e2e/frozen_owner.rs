@@ -33,7 +33,7 @@ fn assert_frozen_owner_is_fenced(lab: &Lab, frozen: Duration) {
 
 /// With these timings, the lease and the election together take less than a second.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn fault_02_a_1_s_freeze_is_fenced() {
     machine::whole("its leases are short");
     let lab = Lab::up_with_timings("frozen1", &["--heartbeat", "50", "--election", "200,350"]);
@@ -54,7 +54,7 @@ fn fault_02_a_60_s_freeze_is_fenced() {
 /// All members freeze for longer than a lease, and the owner continues first. It still believes that it leads, no other
 /// member has claimed the VIP, and it sees a wrong route. Only the expired lease keeps it from changing the route.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn fault_24_an_owner_waking_alone_changes_nothing() {
     let lab = Lab::up("suspended");
     let first = lab.steady();

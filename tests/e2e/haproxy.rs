@@ -10,7 +10,7 @@ use crate::harness::machine;
 use crate::harness::status::{Status, others};
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_80_a_frozen_haproxy_causes_a_handover() {
     machine::whole("it keeps the default health timeout");
     let lab = Lab::up_with("hapfrozen", &DEFAULT_CHECK_TIMEOUT);
@@ -31,7 +31,7 @@ fn fault_80_a_frozen_haproxy_causes_a_handover() {
 /// No member knows its health: az-a has no socket, az-b has a regular file in its place, and the socket of az-c returns
 /// garbage.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: no other test in the lab has this case"]
 fn fault_81_unknown_health_still_serves_the_vip() {
     let dir = tempfile::tempdir().unwrap();
     let (absent, file, nonsense) =
@@ -78,7 +78,7 @@ fn fault_81_unknown_health_still_serves_the_vip() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: no other test in the lab has this case"]
 fn fault_82_haproxy_reloads_move_nothing() {
     // The long timeout keeps a slow machine from failing the health check.
     let lab = Lab::up_with("hapreload", &["--set", "health.timeout_ms=5000"]);

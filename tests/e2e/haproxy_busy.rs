@@ -59,7 +59,7 @@ fn reaching_maxconn_moves_nothing() {
 
 /// The VIP stays if `health.haproxy_serving` is off.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_disabled_frontend_moves_the_vip() {
     let required = ["--set", "health.http=", "--set", r#"health.required_backends=["vip"]"#];
     let lab = Lab::up_with("frontend", &required);
@@ -83,7 +83,7 @@ fn a_disabled_frontend_moves_the_vip() {
 
 /// The VIP moves as soon as one member has a server again.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_backend_down_everywhere_moves_nothing() {
     let lab = Lab::up_with("servers", &["--set", "health.http=", "--set", "policy.min_hold_s=0"]);
     let owner = lab.add_backend();

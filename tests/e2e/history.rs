@@ -137,7 +137,7 @@ fn an_application_that_is_down_everywhere() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_backend_that_is_down_behind_a_follower() {
     let lab = with_shop("histzone", &["--routing", "zonal"]);
     if lab.wait_for_zonal_service() == "az-a" {
@@ -151,7 +151,7 @@ fn a_backend_that_is_down_behind_a_follower() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_closed_port_is_an_outage_before_its_move() {
     let lab = Lab::up("histport");
     let owner = lab.relay_is_ready();
@@ -164,7 +164,7 @@ fn a_closed_port_is_an_outage_before_its_move() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_frozen_former_owner_resets_each_connection_once() {
     let lab = Lab::up_with("histfrozen", &DEFAULT_CHECK_TIMEOUT);
     let first = lab.relay_is_ready();
@@ -217,7 +217,7 @@ fn a_limit_that_resets_a_pool() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_reset_during_a_stop_is_kept() {
     let lab = Lab::up_with("histstop", &["--set", "relay.limit_s=0"]);
     let first = lab.steady();
@@ -228,7 +228,7 @@ fn a_reset_during_a_stop_is_kept() {
 }
 
 #[test]
-#[ignore = "release: a unit test proves the same decision"]
+#[ignore = "variant: a unit test proves the same decision"]
 fn an_outage_without_a_majority() {
     let lab = Lab::up("histalone");
     let owner = lab.relay_is_ready();

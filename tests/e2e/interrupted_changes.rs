@@ -23,7 +23,7 @@ fn groups_founded(lab: &Lab) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "release: it interrupts one more kind of change of the members"]
+#[ignore = "release: it tests the fence"]
 fn fault_56_different_member_lists_form_no_cluster() {
     let without_b = ["name", "peer", "admin", "zone"].map(|key| format!("az-c:members.az-b.{key}="));
     let options: Vec<&str> = without_b.iter().flat_map(|set| ["--set", set]).collect();
@@ -58,7 +58,7 @@ fn fault_56_different_member_lists_form_no_cluster() {
 }
 
 #[test]
-#[ignore = "release: it interrupts one more kind of change of the members"]
+#[ignore = "release: it tests the fence"]
 fn fault_56_an_interrupted_bootstrap_resumes() {
     let lab = Lab::up_with_fault_points("founding");
     lab.steady();
@@ -115,7 +115,7 @@ fn fault_53_a_new_leader_finishes_a_replacement() {
 }
 
 #[test]
-#[ignore = "release: it interrupts one more kind of change of the members"]
+#[ignore = "variant: it interrupts one more kind of change of the members"]
 fn an_uncommitted_removal_shows_as_changing() {
     let lab = Lab::up_with_fault_points("uncommitted");
     let owner = lab.steady();
@@ -132,7 +132,7 @@ fn an_uncommitted_removal_shows_as_changing() {
 
 /// The leader dies when the new member is already a learner, and before the old member is removed.
 #[test]
-#[ignore = "release: it interrupts one more kind of change of the members"]
+#[ignore = "variant: it interrupts one more kind of change of the members"]
 fn fault_53_an_interrupted_replacement_can_be_repeated() {
     let faulty = vipd_faults();
     let lab = Lab::up_with_a_newcomer("replearn", &["--vipd", faulty.to_str().unwrap()]);
@@ -178,7 +178,7 @@ fn fault_53_an_interrupted_replacement_can_be_repeated() {
 }
 
 #[test]
-#[ignore = "release: it interrupts one more kind of change of the members"]
+#[ignore = "release: it tests the fence"]
 fn fault_53_a_rejoin_survives_the_leaders_death() {
     let lab = Lab::up_with_fault_points("learner");
     let old = lab.steady();

@@ -81,7 +81,7 @@ fn an_ipv6_vip_fails_over() {
 /// Checks the lab itself: IPv6 packets need a route, and EC2's source/dest check drops them. Otherwise the other IPv6
 /// test would prove nothing.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_ipv6_vip_needs_its_route() {
     let lab = Lab::up_with("sixnone", &["--vip", "fd00:77::10/128", "--no-vipd", "--initial-route", "a"]);
     lab.exec_in("az-a", &["ip", "address", "add", "fd00:77::10/128", "dev", "lo"]);

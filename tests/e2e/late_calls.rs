@@ -53,7 +53,7 @@ fn fault_45_a_late_call_is_repaired() {
 
 /// The members fetch their credentials in advance, so a failover works while IMDS is down.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_44_a_failover_needs_no_imds() {
     let lab = Lab::up("noimds");
     let first = lab.steady();

@@ -17,7 +17,7 @@ fn log_targets_use_the_library_paths() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_lasting_fault_is_logged_once() {
     let lab = Lab::up_with("loglasts", &["--set", "aws.reconcile_s=1"]);
     let owner = lab.steady();

@@ -11,7 +11,7 @@ fn names(answer: &Value) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn fault_49_a_removed_leader_hands_over_first() {
     let lab = Lab::up("removed");
     let old = lab.steady();
@@ -78,7 +78,7 @@ fn fault_49_an_owner_can_remove_itself() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_50_a_removal_must_keep_the_majority() {
     let lab = Lab::up("rmquorum");
     let owner = lab.steady();
@@ -104,7 +104,7 @@ fn fault_50_a_removal_must_keep_the_majority() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn fault_51_a_clone_is_refused() {
     // The fourth host runs as az-b, with an empty data directory. TLS is off, because a real clone would have the
     // certificate of az-b too.
@@ -144,7 +144,7 @@ fn fault_51_a_clone_is_refused() {
 /// A member restarts with another address, and keeps its data directory and its vote. It is running, so a second member
 /// with its name would be refused.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_member_can_change_its_address() {
     let lab = Lab::up("readdressed");
     let owner = lab.steady();
@@ -227,7 +227,7 @@ fn first_member_except(not: &[&str]) -> &'static str {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_57_two_members_work_with_a_warning() {
     let lab = Lab::up_with("two", &["--zones", "2"]);
     let status = lab.wait_for_status("az-a", "steady", |s| s.state == "steady");

@@ -10,7 +10,7 @@ use crate::harness::lab::{BOUND, Lab, holds, text, until};
 use crate::harness::status::others;
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests stored data"]
 fn a_start_waits_for_disk_space() {
     let lab = Lab::up_with_fault_points("room");
     let owner = lab.steady();
@@ -25,7 +25,7 @@ fn a_start_waits_for_disk_space() {
 
 /// The witness does not know its region either.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_witness_joins_without_imds() {
     let lab = Lab::up_with("region", &["--set", "members.az-c.witness=true"]);
     let first = lab.wait_for_status("az-a", "an owner", |s| s.owner.is_some()).owner.unwrap();
@@ -175,7 +175,7 @@ fn a_late_configuration_is_read() {
 
 /// A secrets agent writes the key after the package has started vipd.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_late_key_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();

@@ -60,7 +60,7 @@ fn routes_follow_the_owner() {
 
 /// moto models subnets, zones and associations independently of the lab.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn zonal_tables_point_to_their_zones() {
     let lab = Lab::up_with("motozones", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -73,7 +73,7 @@ fn zonal_tables_point_to_their_zones() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_elastic_ip_follows_the_owner() {
     let lab = Lab::up_with("motoeip", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -153,7 +153,7 @@ fn an_assumed_role_moves_another_accounts_routes() {
 /// Unlike EC2, moto executes a ReplaceRoute that has DryRun set. Each member notices that and sends no further DryRun,
 /// and the owner repairs the routes.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: it tests the fence"]
 fn an_ignored_dry_run_is_detected() {
     let lab = Lab::up_with("motodry", &["--no-vipd"]);
     let moto = Moto::start(&lab);

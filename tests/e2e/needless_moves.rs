@@ -54,7 +54,7 @@ fn assert_restarts_keep_elastic_ips(name: &str, routing: &str) {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn restarts_keep_elastic_ips_with_zonal_routing() {
     assert_restarts_keep_elastic_ips("keepzonal", "zonal");
 }

@@ -61,13 +61,13 @@ fn zone_member_leaves(name: &str, how: Departure, is_owner: bool) {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_owner_shutdown_fails_no_request() {
     owner_leaves("shutdown", Departure::ShutDown);
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_shutdown_retries_a_refused_handover() {
     let lab = Lab::up_with("refused", &LONG_CHECK_TIMEOUT);
     let owner = lab.relay_is_ready();
@@ -86,7 +86,7 @@ fn a_shutdown_retries_a_refused_handover() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_reelected_leaving_host_hands_over_again() {
     let lab = Lab::up_with("reelected", &LONG_CHECK_TIMEOUT);
     let (owner, held) = (lab.relay_is_ready(), lab.clients(5));
@@ -113,32 +113,32 @@ fn a_spot_interruption_fails_no_request() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_owner_termination_fails_no_request() {
     owner_leaves("hook", Departure::Termination);
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_zonal_shutdown_fails_no_request() {
     zone_member_leaves("zshutdown", Departure::ShutDown, false);
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_zonal_spot_interruption_fails_no_request() {
     zone_member_leaves("zspot", Departure::Spot, true);
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_zonal_termination_fails_no_request() {
     zone_member_leaves("zhook", Departure::Termination, false);
 }
 
 /// Such a notice moves the address even during a pause.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn only_imminent_notices_move_an_elastic_ip() {
     let (lab, owner) = Lab::with_elastic_ip("eipnotice", &LONG_CHECK_TIMEOUT);
     let (since, [second, third]) = (lab.now_ns(), others(&owner).try_into().unwrap());
@@ -163,7 +163,7 @@ fn only_imminent_notices_move_an_elastic_ip() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn hosts_leaving_together_do_not_wait() {
     let lab = Lab::up_with("together", &LONG_CHECK_TIMEOUT);
     let _held = (lab.relay_is_ready(), lab.clients(5));
@@ -186,7 +186,7 @@ fn hosts_leaving_together_do_not_wait() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_shutdown_wait_is_limited() {
     let lab = Lab::up_with("waitlimit", &["--set", "policy.shutdown_wait_s=12"]);
     let (owner, _held) = (lab.relay_is_ready(), lab.clients(5));
@@ -196,7 +196,7 @@ fn a_shutdown_wait_is_limited() {
 
 /// The member reports a malformed notice, and replaces a token that IMDS refuses.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn notice_polling_recovers_from_errors() {
     let lab = Lab::up_with("noticetoken", &LONG_CHECK_TIMEOUT);
     let owner = lab.steady();

@@ -38,7 +38,7 @@ fn a_paused_dead_haproxy_is_an_outage() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of a rare case"]
+#[ignore = "variant: it checks the wording of a rare case"]
 fn status_blames_a_refused_swap() {
     // Switch forwarding off. Otherwise the former owner's host would forward the clients.
     let lab = Lab::up_with("unswapped", &["--set", "relay.limit_s=0"]);
@@ -54,7 +54,7 @@ fn status_blames_a_refused_swap() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of a rare case"]
+#[ignore = "variant: it checks the wording of a rare case"]
 fn an_isolated_member_raises_no_false_alarm() {
     let lab = Lab::up("falsealarm");
     let owner = lab.steady();
@@ -72,7 +72,7 @@ fn an_isolated_member_raises_no_false_alarm() {
 
 /// The drained member is the only one that reaches EC2.
 #[test]
-#[ignore = "release: it checks the wording of a rare case"]
+#[ignore = "variant: it checks the wording of a rare case"]
 fn status_advises_an_undrain() {
     let (lab, owner) = Lab::zonal("drainedcall", &LONG_CHECK_TIMEOUT);
     let [lost, drained] = others(&owner)[..] else { panic!("three members") };

@@ -56,7 +56,7 @@ const FRONTENDS: &str = "frontend second\n bind *:8443\n http-request return sta
                          listen stats\n bind *:9101\n stats enable\n";
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn losing_the_last_service_port_moves_clients() {
     let lab = Lab::up_with(
         "lastport",
@@ -73,7 +73,7 @@ fn losing_the_last_service_port_moves_clients() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn exactly_the_configured_ports_are_probed() {
     let options =
         [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &LONG_CHECK_TIMEOUT[..]].concat();

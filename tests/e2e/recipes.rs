@@ -318,7 +318,7 @@ fn open_connections_leave_a_failed_server() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn open_connections_leave_a_failed_server_in_tcp_mode() {
     let lab = lab("rcptcp");
     let tcp = "frontend service\n    mode tcp\nbackend application\n    mode tcp\n";
@@ -329,7 +329,7 @@ fn open_connections_leave_a_failed_server_in_tcp_mode() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn open_connections_stay_without_the_settings() {
     let lab = lab("rcpstay");
     let without = replaced(recipe(FAILED_SERVERS), " hdr Connection close", "");

@@ -51,7 +51,7 @@ fn a_transfer_resets_no_connection() {
 
 /// A member that has just started has no relay yet, so a planned move to it has to wait.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_move_waits_for_the_targets_relay() {
     machine::whole("it races the start of a member's relay");
     let lab = Lab::up_with_fault_points("relaylate");
@@ -88,7 +88,7 @@ fn a_drain_waits_until_the_member_is_idle() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn vipd_restarts_reset_no_connection() {
     let lab = Lab::up("restarts");
     let first = lab.relay_is_ready();
@@ -121,7 +121,7 @@ fn vipd_restarts_reset_no_connection() {
 }
 
 #[test]
-#[ignore = "release: it makes dozens of moves"]
+#[ignore = "variant: it makes dozens of moves"]
 fn consecutive_moves_reset_no_connection() {
     machine::half("no request may be lost");
     let lab = Lab::up("inarow");
@@ -147,7 +147,7 @@ fn consecutive_moves_reset_no_connection() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_failback_resets_no_connection() {
     let sets = [
         "--set",
@@ -169,7 +169,7 @@ fn a_failback_resets_no_connection() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_dead_former_owner_leaves_nobody_waiting() {
     machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up("formerdies");
@@ -196,7 +196,7 @@ fn a_dead_former_owner_leaves_nobody_waiting() {
 
 /// The connections survive a short stall of HAProxy, and are reset after a long freeze.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_former_owner_tolerates_a_short_stall() {
     machine::whole("it keeps the default health timeout");
     let lab = Lab::up_with("formerstall", &DEFAULT_CHECK_TIMEOUT);
@@ -233,7 +233,7 @@ fn a_former_owner_tolerates_a_short_stall() {
 
 /// The former owner drops the packets that the new owner forwards, while its TCP port still answers.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_closed_udp_port_resets_connections() {
     let lab = Lab::up("closedudp");
     let first = lab.relay_is_ready();
@@ -269,7 +269,7 @@ fn a_closed_udp_port_resets_connections() {
 
 /// Nobody renews the address of a former owner whose vipd is stopped.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_expired_address_resets_connections() {
     machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up_with("expires", &["--set", "vip.lifetime_s=3"]);
@@ -285,7 +285,7 @@ fn an_expired_address_resets_connections() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_relay_limit_resets_connections() {
     let lab = Lab::up_with("limit", &["--set", "relay.limit_s=4"]);
     let first = lab.relay_is_ready();
@@ -316,7 +316,7 @@ fn the_relay_limit_runs_from_the_move() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn local_clients_are_reset_too() {
     let lab = Lab::up_with("localreset", &["--set", "relay.limit_s=2"]);
     let first = lab.relay_is_ready();
@@ -328,7 +328,7 @@ fn local_clients_are_reset_too() {
 
 /// The package runs `vipd --remove-relay` when it is uninstalled.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn removing_the_relay_resets_connections() {
     let lab = Lab::up("relayremoved");
     let first = lab.relay_is_ready();
@@ -343,21 +343,9 @@ fn removing_the_relay_resets_connections() {
     clients.end().unwrap().assert_senders_were_reset("the relay is removed");
 }
 
-#[test]
-#[ignore = "release: a variant of a case in the default tier"]
-fn a_failover_resets_lost_connections() {
-    let lab = Lab::up("lostones");
-    let first = lab.relay_is_ready();
-    let clients = lab.clients(CLIENTS);
-    lab.ok(&["kill", &first]);
-    lab.wait_for_takeover_from(&first);
-    let seen = end_later(clients);
-    seen.assert_all_were_closed("a failover");
-}
-
 /// The VIP still moves if the relay is disabled or broken, and vipd warns of the resets beforehand.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_move_without_a_relay_resets_connections() {
     let lab = Lab::up_with("norelay", &["--set", "relay.limit_s=0"]);
     let first = lab.steady();
@@ -387,7 +375,7 @@ fn a_move_without_a_relay_resets_connections() {
 
 /// The fault imitates a kernel without `tcp_diag`.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn missing_tcp_diag_causes_a_warning() {
     let lab = Lab::up_with_fault_points("relaylist");
     let first = lab.relay_is_ready();
@@ -432,7 +420,7 @@ fn a_thousand_switchovers_reset_no_connection() {
 }
 
 #[test]
-#[ignore = "release: it makes dozens of moves"]
+#[ignore = "variant: it makes dozens of moves"]
 fn a_hundred_switchovers_reset_no_connection() {
     machine::half("no request may be lost");
     run_switchovers("hundredkept", 100);
@@ -486,21 +474,21 @@ fn a_hundred_moves_for_each_reason_reset_no_connection() {
 }
 
 #[test]
-#[ignore = "release: it makes dozens of moves"]
+#[ignore = "variant: it makes dozens of moves"]
 fn restarts_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
     run_moves(Reason::Restart, 8);
 }
 
 #[test]
-#[ignore = "release: it makes dozens of moves"]
+#[ignore = "variant: it makes dozens of moves"]
 fn drains_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
     run_moves(Reason::Drain, 20);
 }
 
 #[test]
-#[ignore = "release: it makes dozens of moves"]
+#[ignore = "variant: it makes dozens of moves"]
 fn failbacks_in_a_row_reset_no_connection() {
     machine::half("no request may be lost");
     run_moves(Reason::Failback, 10);

@@ -8,7 +8,7 @@ use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::harness::status::{Status, others};
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_61_an_invalid_reload_is_refused() {
     let lab = Lab::up("badfile");
     let owner = lab.steady();
@@ -107,7 +107,7 @@ fn a_reload_applies_tables_health_and_log() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_reload_does_not_disturb_a_move() {
     let lab = Lab::up_with("midmove", &["--set", "aws.attempt_timeout_ms=5000"]);
     let owner = lab.steady();
@@ -147,7 +147,7 @@ fn a_reload_does_not_disturb_a_move() {
 /// `policy.min_hold_s` keeps the VIP from returning to a member that has just lost it. The status, the doctor and the
 /// log report the wait, and a reload with a shorter hold ends it.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_28_a_reload_ends_a_min_hold_wait() {
     let sets = ["policy.min_hold_s=600", "policy.failback=true", "members.az-a.priority=200"];
     let lab = Lab::up_with("minhold", &sets.map(|set| ["--set", set]).concat());
@@ -192,7 +192,7 @@ fn fault_28_a_reload_ends_a_min_hold_wait() {
 
 /// A member that becomes the leader must use its reloaded configuration, not the one from its start.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_new_leader_keeps_reloaded_settings() {
     let lab = Lab::up("described");
     let owner = lab.steady();
@@ -217,7 +217,7 @@ fn a_new_leader_keeps_reloaded_settings() {
 
 /// The member logs the early SIGHUP, and reloads once the cluster has formed.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_61_an_early_reload_is_deferred() {
     let lab = Lab::up_with("early", &["--no-vipd"]);
     lab.ok(&["start", "az-a", "--only", "vipd"]);

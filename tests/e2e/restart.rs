@@ -48,7 +48,7 @@ fn a_restart_moves_nobody() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_restart_moves_no_zone_and_no_elastic_ip() {
     let (lab, owner) = Lab::zonal("restartzones", &["--elastic-ips", "3"]);
     let (held, since_ns) = (MEMBERS.map(|zone| lab.hold_connections_from(zone)), lab.now_ns());
@@ -62,7 +62,7 @@ fn a_restart_moves_no_zone_and_no_elastic_ip() {
 
 /// The new process waits for EC2 before its engine runs, so only its start can put the VIP on the new interface in time.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_restart_with_new_settings_needs_no_ec2() {
     let lab = Lab::up_with("restartnoec2", &["--set", "relay.limit_s=0"]);
     let owner = lab.steady();
@@ -80,7 +80,7 @@ fn a_restart_with_new_settings_needs_no_ec2() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_restart_with_a_mistyped_vip_hands_over() {
     let lab = Lab::up("restarttypo");
     let owner = lab.relay_is_ready();
@@ -96,7 +96,7 @@ fn a_restart_with_a_mistyped_vip_hands_over() {
 
 /// The new process would remove the VIP unless its election were quick enough.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_restart_that_begins_to_release_hands_over() {
     let lab = Lab::up("restartrelease");
     let owner = lab.relay_is_ready();

@@ -82,13 +82,13 @@ fn stop_while_starting_over(name: &str, point: &str, is_deferred: bool) {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn starting_over_keeps_a_stop_signal() {
     stop_while_starting_over("overstop", "start.over", true);
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_exec_keeps_a_stop_signal() {
     stop_while_starting_over("execstop", "start.exec", false);
 }
@@ -101,7 +101,7 @@ fn fail_over(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "release: the simulation has this case too"]
+#[ignore = "release: it tests stored data"]
 fn a_restored_majority_catches_up() {
     let lab = Lab::up("restored2");
     let owner = lab.steady();

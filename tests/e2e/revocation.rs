@@ -60,7 +60,7 @@ fn a_member_that_cannot_verify_a_list_is_named() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_revoked_owner_is_cut_off_and_clients_move() {
     let lab = Lab::up("stolen");
     let standby = others(&lab.steady())[0];
@@ -77,7 +77,7 @@ fn a_revoked_owner_is_cut_off_and_clients_move() {
 
 /// The members' open connections were made with the old certificates.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn revoking_a_replaced_certificate_moves_nothing() {
     let lab = Lab::up("rekey");
     let owner = lab.steady();
@@ -101,7 +101,7 @@ fn revoking_a_replaced_certificate_moves_nothing() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn status_and_doctor_name_a_member_with_other_cas() {
     let lab = Lab::up("cas");
     lab.steady();

@@ -18,7 +18,7 @@ impl Lab {
 
 /// As in docs/TERRAFORM.md, the next host is replaced as soon as `vipctl in-service` succeeds.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_rolling_replacement_fails_no_new_connection() {
     let lab = Lab::up("replaced");
     let first = lab.steady();

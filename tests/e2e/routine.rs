@@ -56,7 +56,7 @@ fn elastic_ip_address() -> String {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_only_running_haproxy_keeps_its_clients() {
     let options =
         [&["--set", "members.az-c.witness=true", "--set", "health.http="], &LONG_CHECK_TIMEOUT[..]].concat();
@@ -106,7 +106,7 @@ fn haproxy_differences_are_only_warnings() {
 
 /// The address stays even while the member's vipd is down.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_full_haproxy_keeps_its_elastic_ip() {
     let (lab, holder) = Lab::for_routine("awayfull", &["--routing", "zonal"]);
     // Only the leader's exit ends a lifeline, so the holder has to be a follower.

@@ -42,14 +42,14 @@ fn single_routing_leaves_a_stalling_host() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn zonal_routing_leaves_a_stalling_host() {
     assert_clients_leave_a_stalling_host("stallzonal", "zonal");
 }
 
 /// The restarted vipd has never had a response from the frozen HAProxy, so it does not report itself as unhealthy.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_watchdog_restart_attracts_no_elastic_ip() {
     let lab = Lab::up_with("watchdog", &["--elastic-ips", "1"]);
     lab.wait_for_status("az-a", "steady", |s| s.state == "steady");

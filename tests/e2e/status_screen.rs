@@ -35,7 +35,7 @@ impl Lab {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: no other test in the lab has this case"]
 fn host_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenhosts");
     let owner = lab.steady_owner();
@@ -76,7 +76,7 @@ fn host_faults_fit_one_screen() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of many faults in a row"]
+#[ignore = "variant: it checks the wording of many faults in a row"]
 fn ec2_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenec2");
     let owner = lab.steady_owner();
@@ -113,7 +113,7 @@ fn ec2_faults_fit_one_screen() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of many faults in a row"]
+#[ignore = "variant: it checks the wording of many faults in a row"]
 fn one_members_ec2_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenone");
     let owner = lab.steady_owner();
@@ -141,7 +141,7 @@ fn one_members_ec2_faults_fit_one_screen() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of many faults in a row"]
+#[ignore = "variant: it checks the wording of many faults in a row"]
 fn port_faults_fit_one_screen() {
     let lab = Lab::with_four_tables("screenpeer");
     let owner = lab.steady_owner();
@@ -157,7 +157,7 @@ fn port_faults_fit_one_screen() {
 }
 
 #[test]
-#[ignore = "release: it checks the wording of many faults in a row"]
+#[ignore = "variant: it checks the wording of many faults in a row"]
 fn zonal_faults_fit_one_screen() {
     let (lab, owner) = Lab::zonal("screenzones", &[&["--tables", "4"][..], &LONG_CHECK_TIMEOUT].concat());
     let [second, third] = others(&owner)[..] else { panic!("three members") };

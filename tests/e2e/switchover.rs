@@ -6,7 +6,7 @@ use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
 use crate::harness::status::others;
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn transfer_leader_waits_for_the_routes() {
     let lab = Lab::up("transfer");
     let first = lab.relay_is_ready();
@@ -52,7 +52,7 @@ fn fault_09_sigterm_hands_over_first() {
 /// Every swap hangs, so the routes never move. vipd must exit by its own deadline, without the timeout of its systemd
 /// unit.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_09_a_stop_has_a_deadline() {
     let lab = Lab::up("termhangs");
     let first = lab.steady();
@@ -93,7 +93,7 @@ fn fault_09_a_stop_has_a_deadline() {
 
 /// The former owner forwards the packets of a table that EC2 does not change yet.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_39_a_stuck_table_fails_no_request() {
     let lab = Lab::up("stuck");
     let first = lab.relay_is_ready();
@@ -120,7 +120,7 @@ fn fault_39_a_stuck_table_fails_no_request() {
 
 /// An operator who gets no response in time repeats the command, and other operators may do the same.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_67_a_repeated_request_is_one_move() {
     let lab = Lab::up("again");
     let first = lab.steady();
@@ -149,7 +149,7 @@ fn fault_67_a_repeated_request_is_one_move() {
 
 /// The two transfers have different targets. EC2 is slow, so that the second one arrives during the first move.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn fault_55_one_of_two_concurrent_transfers_wins() {
     let lab = Lab::up("twoatonce");
     let mut owner = lab.steady();

@@ -64,7 +64,7 @@ fn fault_64_only_operators_may_give_orders() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn insecure_mode_needs_no_certificates() {
     let lab = Lab::up_with("clear", &["--set", "tls.insecure=true"]);
     lab.steady();
@@ -141,7 +141,7 @@ fn fault_64_a_revoked_certificate_is_refused() {
 
 /// A member is not in service while its files would keep it from starting again.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn replaced_certificates_apply_without_a_reload() {
     let lab = Lab::up("replace");
     let owner = lab.steady();

@@ -84,7 +84,7 @@ fn assumptions_with<'a>(verdict: &str, rows: &'a Rows) -> Vec<&'a str> {
 
 /// The trial passes only the assumptions that it has measured. The lab's security groups break the one about tracking.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_trial_continues_after_a_failed_step() {
     // This lab cannot kill HAProxy, and only pretends to cut a host off.
     let rows = trial_with("case $5 in kill) exit 1 ;; cut) exit 0 ;; esac", "haproxy isolation tracked");

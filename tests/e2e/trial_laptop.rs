@@ -113,7 +113,7 @@ fn the_trial_keeps_the_machine_awake() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn an_empty_drill_is_not_measured() {
     let run = trial(&failing("*\\ drill\\ *", "Timeout, server not responding."), &[]);
     assert!(run.code == Some(1) && run.row().ends_with("| not measured |"), "{}", run.terminal);
@@ -121,7 +121,7 @@ fn an_empty_drill_is_not_measured() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_trial_tolerates_a_lost_network() {
     let outage = r#"
         if [[ $call == *" drill "* ]]; then touch "$WORLD/offline"; fi
@@ -132,7 +132,7 @@ fn the_trial_tolerates_a_lost_network() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_repeated_apply_keeps_the_ca() {
     let before = r#"if [[ $call == tofu*" apply "* ]]; then
             touch "${1#-chdir=}/terraform.tfstate"
@@ -271,7 +271,7 @@ fn a_pasted_profile_gets_a_warning() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn terraforms_error_reaches_the_terminal() {
     let run = trial(&failing("tofu*\\ apply\\ *", "Error: InsufficientInstanceCapacity"), &[]);
     assert!(run.code == Some(1) && run.terminal.contains("InsufficientInstanceCapacity"), "{}", run.terminal);

@@ -46,7 +46,7 @@ impl Lab {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "release: no other test in the lab has this case"]
 fn a_former_owner_serves_if_forwarding_fails() {
     let lab = Lab::up("noreturn");
     let first = lab.relay_is_ready();
@@ -71,7 +71,7 @@ fn a_former_owner_serves_if_forwarding_fails() {
 
 /// The firewall allows the tunnel's UDP port, but not the packets on the tunnel's interface.
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "variant: it breaks one more path of the tunnel"]
 fn an_outbound_firewall_disables_forwarding() {
     let lab = Lab::up("outbound");
     let first = lab.relay_is_ready();
@@ -92,7 +92,7 @@ fn an_outbound_firewall_disables_forwarding() {
 
 /// The table of the drained member goes to the owner, which reaches that member directly.
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "variant: it breaks one more path of the tunnel"]
 fn a_closed_path_between_followers_is_avoided() {
     let (lab, owner) = Lab::zonal("onelink", &[]);
     let [other, drained] = others(&owner)[..] else { panic!("two followers") };
@@ -116,7 +116,7 @@ fn a_closed_path_between_followers_is_avoided() {
 }
 
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "variant: it breaks one more path of the tunnel"]
 fn a_lost_bystander_breaks_no_connection() {
     let (lab, _) = Lab::zonal("bystander", &[]);
     let order = |order, member| lab.ok(&["vipctl", "az-c", "--", order, member]);
@@ -143,7 +143,7 @@ fn a_lost_bystander_breaks_no_connection() {
 }
 
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "variant: it breaks one more path of the tunnel"]
 fn a_failed_haproxy_spares_other_services() {
     machine::whole("it keeps the default health timeout");
     let (lab, _) = Lab::zonal("otherservice", &DEFAULT_CHECK_TIMEOUT);
@@ -171,7 +171,7 @@ fn a_failed_haproxy_spares_other_services() {
 
 /// The packets begin to enter at the standby just before it stops.
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "variant: it breaks one more path of the tunnel"]
 fn a_stopped_standby_keeps_forwarding() {
     let lab = Lab::up("stopforward");
     let owner = lab.relay_is_ready();
@@ -188,7 +188,7 @@ fn a_stopped_standby_keeps_forwarding() {
 
 /// After their restart, the other members know the stopped member's tunnel secret only from their data directories.
 #[test]
-#[ignore = "release: it breaks one more path of the tunnel"]
+#[ignore = "release: it tests stored data"]
 fn tunnel_secrets_survive_a_restart() {
     let lab = Lab::up("keptsecret");
     let first = lab.relay_is_ready();

@@ -77,7 +77,7 @@ fn journals_say(lab: &Lab, members: &[&str], words: &[&str]) {
 }
 
 #[test]
-#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+#[ignore = "variant: a unit test proves the same decision, and this one HAProxy's counters"]
 fn a_denial_with_a_5xx_is_a_failure() {
     let rule = " http-request deny deny_status 500\n default_backend";
     let (lab, owner) = start("deny5xx", &DECLARED, &SHOP.replace(" default_backend", rule));
@@ -86,7 +86,7 @@ fn a_denial_with_a_5xx_is_a_failure() {
 }
 
 #[test]
-#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+#[ignore = "variant: a unit test proves the same decision, and this one HAProxy's counters"]
 fn three_failures_at_a_quiet_backend_are_suspected() {
     // With retries, the client would give up before HAProxy does, which is no failure.
     let (lab, owner) = start("quiet", &DECLARED, &format!("{SHOP} retries 0\n"));
@@ -105,7 +105,7 @@ fn three_failures_at_a_quiet_backend_are_suspected() {
 }
 
 #[test]
-#[ignore = "release: a unit test proves the same decision, and this one HAProxy's counters"]
+#[ignore = "variant: a unit test proves the same decision, and this one HAProxy's counters"]
 fn a_required_backend_with_weight_0_may_serve() {
     let (lab, owner) = start("weight0", &DECLARED, &format!("{SHOP} use-server one if TRUE\n"));
     MEMBERS.iter().for_each(|member| lab.haproxy_command(member, "set weight shop/one 0"));

@@ -11,7 +11,7 @@ use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, print_measurement, until};
 
 /// Every member that may become the owner keeps `aws.warm_connections` connections open, and its first swaps use them.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_failover_uses_warm_connections() {
     let lab = Lab::up_with("warm", &["--set", "aws.warm_connections=8"]);
     let first = lab.steady();
@@ -48,7 +48,7 @@ fn a_failover_uses_warm_connections() {
 
 /// EC2 answers no read during the failover, so the new owner can swap only the tables that it already knows.
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn tagged_tables_are_known_in_advance() {
     let tag = "aws.route_table_tag=\"vipd:own=yes\"";
     let lab = Lab::up_with("warmtag", &["--route-table", "rtb-0a", "--route-table", "rtb-0b", "--set", tag]);

@@ -92,7 +92,7 @@ fn no_traffic_crosses_a_zone() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn only_a_shared_table_follows_the_leader() {
     // The first table has the subnets of az-a and az-c.
     let lab = Lab::up_with(
@@ -123,7 +123,7 @@ fn only_a_shared_table_follows_the_leader() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn losing_the_leaders_zone_spares_the_others() {
     let (lab, lost) = Lab::zonal("zonelost", &LONG_CHECK_TIMEOUT);
     let traffic: Vec<Traffic> = others(&lost).into_iter().map(|member| lab.traffic(member, member)).collect();
@@ -148,7 +148,7 @@ fn losing_the_leaders_zone_spares_the_others() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn the_kernel_bypasses_a_killed_haproxy() {
     let (lab, _) = Lab::zonal("zonekernel", &[]);
     until("the kernel of az-b knows a substitute", BOUND, || {
@@ -167,7 +167,7 @@ fn the_kernel_bypasses_a_killed_haproxy() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_frozen_haproxy_is_bypassed_without_ec2() {
     machine::whole("it keeps the default health timeout");
     let (lab, owner) = Lab::zonal("zonefrozen", &DEFAULT_CHECK_TIMEOUT);
@@ -189,7 +189,7 @@ fn a_frozen_haproxy_is_bypassed_without_ec2() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_thawed_member_serves_at_once() {
     let (lab, owner) = Lab::zonal("zoneback", &[]);
     let member = others(&owner)[0];
@@ -208,7 +208,7 @@ fn a_thawed_member_serves_at_once() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_pause_keeps_a_stalled_haproxys_connections() {
     machine::whole("it keeps the default health timeout");
     let (lab, owner) = Lab::zonal("zonepause", &DEFAULT_CHECK_TIMEOUT);
@@ -225,7 +225,7 @@ fn a_pause_keeps_a_stalled_haproxys_connections() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_lost_zone_is_not_reported_served() {
     let (lab, owner) = Lab::zonal("zonealone", &[]);
     let [lost, other] = others(&owner)[..] else { panic!("three members") };
@@ -243,7 +243,7 @@ fn a_lost_zone_is_not_reported_served() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_correct_added_table_is_not_written() {
     let (lab, owner) = Lab::zonal("zoneadded", &LONG_CHECK_TIMEOUT);
     let added = table(others(&owner)[0]);
@@ -276,7 +276,7 @@ fn a_correct_added_table_is_not_written() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn a_drain_and_a_restart_fail_no_request() {
     let (lab, owner) = Lab::zonal("zonedrain", &[]);
     lab.set_route_lags(&[1_500; 3]);
@@ -309,7 +309,7 @@ fn a_drain_and_a_restart_fail_no_request() {
 }
 
 #[test]
-#[ignore = "release: a variant of a case in the default tier"]
+#[ignore = "variant: a tier has the main case"]
 fn switching_the_routing_fails_no_request() {
     let lab = Lab::up_with("zonemode", &[&["--zone-clients"], &SHORT_HOLD[..]].concat());
     let owner = lab.relay_is_ready();

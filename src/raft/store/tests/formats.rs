@@ -28,14 +28,16 @@ use std::process::{Command, Stdio};
 use super::super::head::FORMAT;
 use super::*;
 use vipd_engine::ledger::Assignment;
+use vipd_model::Release;
 
 /// Commit 61e0bb9 wrote this directory.
 const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
 
 const FORMAT_ARCHIVES: [&[u8]; 1] = [FORMAT_1];
 
-/// The commits f5e3e67, d339dee, 1a588b1, a67cbcf, 6aadd00, bfbef2f, 8427275, 8c35137 and c4e0ada wrote these directories.
-const ZONAL: [(&str, &[u8]); 9] = [
+/// The commits f5e3e67, d339dee, 1a588b1, a67cbcf, 6aadd00, bfbef2f, 8427275, 8c35137, c4e0ada and 2707b30 wrote these
+/// directories.
+const ZONAL: [(&str, &[u8]); 10] = [
     ("0.3", include_bytes!("zonal-0.3.tar.gz")),
     ("0.4", include_bytes!("zonal-0.4.tar.gz")),
     ("0.5", include_bytes!("zonal-0.5.tar.gz")),
@@ -45,6 +47,7 @@ const ZONAL: [(&str, &[u8]); 9] = [
     ("0.9", include_bytes!("zonal-0.9.tar.gz")),
     ("0.10", include_bytes!("zonal-0.10.tar.gz")),
     ("0.11", include_bytes!("zonal-0.11.tar.gz")),
+    ("0.12", include_bytes!("zonal-0.12.tar.gz")),
 ];
 
 fn unpack(archive: &[u8], to: &Path) {
@@ -101,7 +104,9 @@ async fn zonal_directories_of_each_release_open() {
         let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
         let snapshot = machine.applied().borrow().clone();
         let assignment = &snapshot.ledger.assignment;
-        assert!(snapshot.ledger.all_upgraded && assignment.is_zonal, "{version}");
+        assert!(assignment.is_zonal, "{version}");
+        let has_old_entry = Release::of(version) < Release::of("0.12");
+        assert_eq!(snapshot.ledger.all_upgraded, has_old_entry, "{version}");
         assert_eq!(
             servers(assignment),
             "rtb-0a=az-a rtb-0b=az-b rtb-0c=az-c eipalloc-01=az-a eipalloc-02=az-b eipalloc-03=az-c",

@@ -17,14 +17,12 @@ if [[ -n "$*" && "$*" != deb && "$*" != "v$version" ]]; then
     exit 2
 fi
 
-# The wrapper that shortens the tests' builds uses an unstable option of rustc, so a release does without it.
-export RUSTC_WRAPPER=''
 setup_toolchain
 setup build-essential dpkg-dev
 
 # Prints the path of the .deb.
 build_deb() {
-    cargo build --locked --package vipd --package vip-lab --profile dist --bins
+    cargo build --locked --package vipd --profile dist --bins
     cluster/packaging/deb/build.sh dist
 }
 
@@ -41,6 +39,7 @@ files="$(
     deb="$(build_deb)"
     echo "$deb"
     cluster/packaging/rpm/build.sh "$deb"
+    cargo build --locked --package vip-lab --profile dist
     cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/dist/vip-lab"
 )"
 out="$target/vipd-$version"

@@ -322,8 +322,9 @@ setup_toolchain() {
         echo "setup: rustc $have is too old, $needed is needed: rustup update stable, or install it from https://rustup.rs" >&2
         return 1
     fi
-    # The wrapper compiles only the part of the AWS SDK that is called.
     export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
+    # The wrapper can prefer only a crate that cargo has started. With fewer jobs, the AWS SDK starts too late.
+    export CARGO_BUILD_JOBS="${CARGO_BUILD_JOBS:-$(($(nproc) > 8 ? $(nproc) : 8))}"
 }
 
 setup() {

@@ -23,12 +23,15 @@ fi
 build() {
     if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then rustup target add "$TRIPLE" >&2; fi
     export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    RUSTC_WRAPPER='' cargo build --locked --package vipd --package vip-lab --profile dist --bins
+    # In one build, the lab's features of the libraries would reach vipd.
+    cargo build --locked --package vipd --profile dist --bins
+    cargo build --locked --package vip-lab --profile dist
     EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/packaging/deb/build.sh dist
 }
 
 # Without this option, a function in $(...) would go on after a failed command.
 shopt -s inherit_errexit
+setup_toolchain
 setup build-essential gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg-dev rpm
 deb="$(build)"
 echo "$deb"
@@ -36,7 +39,6 @@ echo "$deb"
 ./cluster/packaging/tar/build.sh "$deb" "$target/debian" "$target/$TRIPLE/dist/vip-lab"
 (($#)) || exit 0
 
-setup_toolchain
 setup qemu-system-arm ca-certificates cpio kmod jq haproxy iproute2 nftables ethtool curl
 files="$(mktemp -d)"
 trap 'rm -rf "$files"' EXIT

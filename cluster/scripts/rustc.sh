@@ -1,13 +1,19 @@
 #!/usr/bin/env bash
-# A wrapper for rustc in the builds of the lab (RUSTC_WRAPPER). vipd calls only a few of aws-sdk-ec2's 700 operations.
-# With the hint rustc compiles only what is called, which saves most of the first build's time.
+# A wrapper for rustc that shortens a first build (RUSTC_WRAPPER; docs/internals/decisions/0006-one-profile.md).
 # It needs bash: dash does not pass on variables with a hyphen in the name, such as CARGO_BIN_EXE_vip-lab.
 rustc=$1
 shift
+# rustc's allocator then asks for huge pages.
+export MALLOC_CONF=thp:always,metadata_thp:always
+
+# aws-sdk-ec2 needs one core for minutes, and cargo starts it last. So the SDK goes first, and the rest fills the other cores.
+if [[ " $* " != *" --crate-name aws_"* ]]; then exec nice -n 15 "$rustc" "$@"; fi
+
+# vipd calls only a few of the SDK's 700 operations. With the hint, rustc compiles only those. The hint is an unstable option,
+# so the packages are built without it. A compiler that lacks it builds everything.
 case " $* " in
-*hint-mostly-unused*) ;;
+*hint-mostly-unused* | */dist/build/*) ;;
 *" --crate-name aws_sdk_ec2 "*)
-    # The hint is an unstable option. A compiler without it builds everything.
     if RUSTC_BOOTSTRAP=1 "$rustc" -Zhelp 2>/dev/null | grep -q hint-mostly-unused; then
         RUSTC_BOOTSTRAP=1 exec "$rustc" -Zhint-mostly-unused "$@"
     fi

@@ -29,6 +29,9 @@ DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux proc
     dpkg-dev promtool awscli)
 RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh newest-haproxy released)
 
+# The tests of one program mostly wait for a timeout or for another process, so more of them run at once than there are cores.
+threads=$(($(nproc) > 6 ? $(nproc) : 6))
+
 step_tools() {
     if ((EUID != 0)); then
         echo "error: the tests make network namespaces and mounts, which needs root" >&2
@@ -48,7 +51,7 @@ step_lints() {
 }
 
 # Plain `cargo test`, as a user without privileges.
-step_units() { env VIPD_MARKS= VIPD_TOOLS= "$runner=cluster/scripts/unprivileged.sh" cargo test --no-fail-fast; }
+step_units() { env RUST_TEST_THREADS="$threads" VIPD_MARKS= VIPD_TOOLS= "$runner=cluster/scripts/unprivileged.sh" cargo test --no-fail-fast; }
 
 step_simulation() { ./cluster/scripts/sim.sh; }
 
@@ -57,7 +60,7 @@ step_adapters() {
     local lab plain failure=0
     mapfile -t lab < <(lab_targets | grep -vx -e --test=e2e)
     mapfile -t plain < <(test_targets true | grep -vx -e --test=pack)
-    export RUST_TEST_THREADS=4
+    export RUST_TEST_THREADS="$threads"
     prepare_lab
     run_tests "${lab[@]}" || failure=1
     VIPD_IGNORED=--ignored run_tests --lib --bins "${plain[@]}"

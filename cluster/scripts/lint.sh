@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # ShellCheck, ruff, mypy and Clippy. All but mypy check the tests too. A warning fails, except in the test files that
 # cluster/scripts/unlinted lists: they are older than these checks. No newer file joins that list.
-#   ./cluster/scripts/lint.sh [shell] [python] [crates] [lab] [sim]    these passes, or all of them
+#   ./cluster/scripts/lint.sh [shell] [python] [crates] [sim]    these passes, or all of them
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=cluster/scripts/targets.sh
@@ -41,22 +41,23 @@ clippy() {
     fi
 }
 
-# `--all-targets` leaves out the targets with `test = false`, and the code behind a feature or `vipd_sim`.
+# `--all-targets` leaves out the targets with `test = false`, and the code behind `vipd_sim`.
 passes=("$@") has_warnings=0
-if ((!$#)); then passes=(shell python crates lab sim); fi
+if ((!$#)); then passes=(shell python crates sim); fi
 for pass in "${passes[@]}"; do
     case "$pass" in
     shell) lint_shell ;;
     python) lint_python ;;
-    crates) clippy clippy.sh --all-targets ;;
-    lab)
+    crates)
+        # Both calls have the same features, so the libraries are checked only once.
+        clippy clippy.sh --features vipd/fault-points --all-targets
         mapfile -t targets < <(lab_targets)
-        clippy clippy.sh --features vipd/fault-points --bin vipd-faults "${targets[@]}"
+        clippy clippy.sh --features vipd/fault-points "${targets[@]}"
         ;;
     sim) clippy sim-clippy.sh --test sim --test fence ;;
     *)
         echo "error: there is no pass \"$pass\"" >&2
-        echo "next: ./cluster/scripts/lint.sh [shell] [python] [crates] [lab] [sim]" >&2
+        echo "next: ./cluster/scripts/lint.sh [shell] [python] [crates] [sim]" >&2
         exit 2
         ;;
     esac

@@ -323,7 +323,7 @@ setup_toolchain() {
         return 1
     fi
     export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
-    # The wrapper can prefer only a crate that cargo has started. With fewer jobs, the AWS SDK starts too late.
+    # The wrapper gives the AWS SDK priority only once cargo has started it, and with fewer jobs cargo starts it too late.
     export CARGO_BUILD_JOBS="${CARGO_BUILD_JOBS:-$(($(nproc) > 8 ? $(nproc) : 8))}"
 }
 

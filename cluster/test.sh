@@ -101,6 +101,7 @@ e2e_tests_of() {
 
 step_variants() {
     local tests
+    step_tools
     step_programs
     export VIPD_TOOLS="$VIPD_TOOLS released"
     if ((${#features[@]} == 0)); then
@@ -109,7 +110,11 @@ step_variants() {
     fi
     export VIPD_MARKS+='|variant'
     mapfile -t tests < <(e2e_tests_of "${features[@]}")
-    ((${#tests[@]})) && run_e2e -- "${tests[@]}"
+    if ((${#tests[@]} == 0)); then
+        echo "error: the tests of ${features[*]} could not be listed" >&2
+        return 1
+    fi
+    run_e2e -- "${tests[@]}"
 }
 
 # The tests that depend most on HAProxy's behaviour, once more. The tests and the lab find HAProxy on the PATH.

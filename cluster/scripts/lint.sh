@@ -49,6 +49,8 @@ for pass in "${passes[@]}"; do
     shell) lint_shell ;;
     python) lint_python ;;
     crates)
+        # Only the programs that ship lack the fault points. Their build exists, so cargo only repeats its warnings.
+        CARGO_BUILD_WARNINGS=deny cargo build --bins
         # Both calls have the same features, so the libraries are checked only once.
         clippy clippy.sh --features vipd/fault-points --all-targets
         mapfile -t targets < <(lab_targets)

@@ -18,7 +18,7 @@ fn changed(path: &str) -> String {
 }
 
 impl Member {
-    /// Returns `None` if the member does not know its files, or does not say.
+    /// Returns `None` if the member does not know its files, is a witness, or has not reported.
     pub fn haproxy_checksum(&self) -> Option<&str> {
         let checksum = self.haproxy_cfg.as_ref()?.checksum.as_str();
         (!checksum.is_empty()).then_some(checksum)

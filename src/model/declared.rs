@@ -124,7 +124,7 @@ pub struct DeclaredPart {
     pub state: PartState,
     /// True once the part has worked on every member. Until then the operator may still be adding it.
     pub is_expected: bool,
-    /// Whether a backend has servers, in whatever state. `None` for other parts, and if the member does not say.
+    /// Whether a backend has servers, in whatever state. `None` for other parts, and if the member does not know.
     pub has_servers: Option<bool>,
 }
 

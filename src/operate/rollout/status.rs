@@ -20,7 +20,6 @@ pub(super) struct Member {
     pub witness: bool,
     pub reachable: bool,
     pub drained: bool,
-    #[serde(default)]
     pub quarantined: bool,
     pub not_in_service: Option<String>,
     pub backends: Option<Backends>,

@@ -16,7 +16,7 @@ use vipd_cli::error::{Error, Kind};
 use vipd_cli::remote::{NoLogin, Remote, Reply};
 use vipd_client::DEFAULT_ENDPOINT;
 use vipd_config::bundle::Host;
-use vipd_model::Name;
+use vipd_model::{Name, Release};
 
 use super::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
 use super::step::{Action, Call, Step};
@@ -275,7 +275,10 @@ fn parse<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
         reported.unwrap_or_else(|| Failure {
             kind: String::new(),
             cause: format!("sudo vipctl has printed no result: {}", reply.complaint()),
-            next: "install the package of vipd there, and allow sudo without a password".to_owned(),
+            next: format!(
+                "install vipd {} or newer there, and allow sudo without a password",
+                Release::PREVIOUS
+            ),
         })
     })
 }

@@ -29,11 +29,9 @@ pub struct Status {
     pub owner: Option<String>,
     pub state: String,
     pub clients: String,
-    #[serde(default)]
     pub routing: String,
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
-    #[serde(default)]
     pub problem_details: Vec<Problem>,
     pub changing: bool,
     pub members: Vec<Member>,

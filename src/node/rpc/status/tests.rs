@@ -514,7 +514,7 @@ fn expiry_warnings_scale_with_the_lifetime() {
         missed.contains("ends in 6 hours") && missed.contains("vipctl certs issue member az-b"),
         "{missed}"
     );
-    assert!(said(None, 29 * 24 * HOUR).is_some(), "a member of an earlier version");
+    assert!(said(None, 29 * 24 * HOUR).is_some(), "a certificate whose start is unknown");
     assert_eq!(said(None, 31 * 24 * HOUR), None);
 
     let member = proto::Member { certificate_expires: Some(at(now + HOUR)), ..proto::Member::default() };

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sets vipd's version in the manifest, in both lock files, and in the examples of the README, the manual and the help texts.
+# Sets vipd's version in the manifest, in both lock files, and in the examples of the README and the manual.
 #   ./cluster/scripts/version.sh 0.9.0
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -21,5 +21,5 @@ sed -i "0,/^version = \"$pattern\"$/s//version = \"$new\"/" Cargo.toml
 sed -i -E "/^name = \"(vipd(-[a-z]+)*|vip-lab)\"$/{n;s/\"$pattern\"/\"$new\"/}" Cargo.lock tests/fuzz/Cargo.lock
 # The names of the packages, the column VERSION of `vipctl status`, and the README's link to the changelog.
 sed -i -E -e "s/(vipd[-_])$pattern/\1$new/g" -e "s/  $pattern( |$)/  $new\1/" \
-    -e "s/\[version [0-9.]+\]\(CHANGELOG/[version ${new%.*}](CHANGELOG/" README.md docs/*.md src/operate/rollout/*.rs
+    -e "s/\[version [0-9.]+\]\(CHANGELOG/[version ${new%.*}](CHANGELOG/" README.md docs/*.md
 echo "the version was $old, and is now $new"

@@ -45,7 +45,7 @@ use crate::signals::Signals;
 #[command(after_help = "\
 Examples:
   vipctl rollout haproxy haproxy.cfg
-  vipctl rollout package vipd_0.13.0-1_amd64.deb --dry-run
+  vipctl rollout package vipd_VERSION_amd64.deb --dry-run
   SSH='ssh -J bastion -l admin' vipctl rollout run 'systemctl reboot'")]
 pub struct Arguments {
     #[command(subcommand)]

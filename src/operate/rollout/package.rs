@@ -38,7 +38,7 @@ const ROUTES_WAIT: Duration = Duration::from_mins(2);
 #[derive(Args)]
 #[command(after_help = "\
 Example:
-  vipctl rollout package vipd_0.13.0-1_amd64.deb")]
+  vipctl rollout package vipd_VERSION_amd64.deb")]
 pub(super) struct Arguments {
     /// The package, on this machine
     file: PathBuf,

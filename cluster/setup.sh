@@ -324,7 +324,10 @@ setup_toolchain() {
     fi
     export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
     # The wrapper gives the AWS SDK priority only once cargo has started it, and with fewer jobs cargo starts it too late.
-    export CARGO_BUILD_JOBS="${CARGO_BUILD_JOBS:-$(($(nproc) > 8 ? $(nproc) : 8))}"
+    # A small machine has no memory for that.
+    if (($(getconf _PHYS_PAGES) * $(getconf PAGE_SIZE) >= 14 << 30)); then
+        export VIPD_SPARE_MEMORY=1 CARGO_BUILD_JOBS="${CARGO_BUILD_JOBS:-$(($(nproc) > 8 ? $(nproc) : 8))}"
+    fi
 }
 
 setup() {

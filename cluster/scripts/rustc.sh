@@ -3,8 +3,8 @@
 # It needs bash: dash does not pass on variables with a hyphen in the name, such as CARGO_BIN_EXE_vip-lab.
 rustc=$1
 shift
-# rustc's allocator then asks for huge pages.
-export MALLOC_CONF=thp:always,metadata_thp:always
+# Huge pages make rustc faster, but it then needs more memory. cluster/setup.sh sets the variable.
+if [[ -n "${VIPD_SPARE_MEMORY:-}" ]]; then export MALLOC_CONF=thp:always,metadata_thp:always; fi
 
 # aws-sdk-ec2 needs one core for minutes, and cargo starts it last. So the SDK goes first, and the rest fills the other cores.
 if [[ " $* " != *" --crate-name aws_"* ]]; then exec nice -n 15 "$rustc" "$@"; fi

@@ -32,7 +32,8 @@ fn sources() -> Vec<Source> {
 fn read(path: PathBuf) -> Source {
     let text = std::fs::read_to_string(&path).expect("a source file");
     let inside = path.strip_prefix(Path::new(ROOT).join("src")).expect("under src");
-    let first = inside.components().next().expect("a name").as_os_str().to_string_lossy();
+    let depth = if inside.starts_with("vipctl") { 2 } else { 1 };
+    let first = inside.iter().take(depth).collect::<PathBuf>().display().to_string();
     let module = first.trim_end_matches(".rs").to_owned();
     let lines = text.lines().filter(|l| !l.trim_start().starts_with("//"));
     Source { module, path: path.clone(), code: lines.collect::<Vec<_>>().join("\n") }
@@ -67,12 +68,13 @@ fn the_manifests_keep_their_limits() {
         let path = Path::new(ROOT).join("src").join(name).join("Cargo.toml");
         let manifest: toml::Table = text_of(&path).parse().expect("TOML");
         let direct = manifest["dependencies"].as_table().expect("a table");
-        let own = direct.keys().filter_map(|key| key.strip_prefix("vipd-"));
-        own.flat_map(all_of).chain(direct.keys().cloned()).collect()
+        let own = direct.keys().filter(|key| key.starts_with("vip"));
+        own.flat_map(|key| all_of(&key.replace("vipd-", "").replace("vipctl-", "vipctl/"))).chain(direct.keys().cloned()).collect()
     }
     let pure = ["vipd-model", "jiff", "serde", "serde_json", "strum", "thiserror"].map(str::to_owned).into();
     assert_eq!(all_of("engine").difference(&pure).count(), 0, "{:?}", all_of("engine"));
-    for (name, barred) in [("ctl", "vipd-engine"), ("ctl", "vipd-vpc"), ("node", "vipd-vpc")] {
+    let ctl = "vipctl/command-line";
+    for (name, barred) in [(ctl, "vipd-engine"), (ctl, "vipd-vpc"), ("node", "vipd-vpc")] {
         assert!(!all_of(name).contains(barred), "{name} depends on {barred}");
     }
     let fuzzers = text_of(&Path::new(ROOT).join("tests/fuzz/Cargo.lock"));
@@ -88,7 +90,8 @@ fn the_manifests_keep_their_limits() {
         assert_eq!(names_raft, name == "raft", "{name}");
         let workspace = text_of(&Path::new(ROOT).join("Cargo.toml"));
         assert!(workspace.contains(&format!("\n    \"src/{name}\",")), "default-members lacks {name}");
-        assert!(fuzzers.contains(&format!("name = \"vipd-{name}\"")), "tests/fuzz/Cargo.lock lacks {name}");
+        let package = format!("vipd-{name}").replace("vipd-vipctl/", "vipctl-");
+        assert!(fuzzers.contains(&format!("name = \"{package}\"")), "tests/fuzz/Cargo.lock lacks {name}");
     }
 }
 
@@ -356,7 +359,7 @@ fn all_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The compiler holds each crate to it; this holds each crate to having asked. What ships is built with
-/// overflow checks, and a panic, be it theirs, ends the process (`bin/vipd/phases.rs: die_whole`).
+/// overflow checks, and a panic, be it theirs, ends the process (`vipd/phases.rs: die_whole`).
 #[test]
 fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
     let read = |path: &str| std::fs::read_to_string(Path::new(ROOT).join(path)).expect("a manifest");

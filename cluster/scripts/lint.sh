@@ -12,9 +12,9 @@ lint_shell() {
         echo "warning: the scripts are not checked, because shellcheck is missing: ./cluster/setup.sh shellcheck" >&2
         return 0
     fi
-    git ls-files -z '*.sh' .ci/run 'cluster/packaging/deb/p*' ':!src/setup/init' | xargs -0 shellcheck
+    git ls-files -z '*.sh' .ci/run 'cluster/packaging/deb/p*' ':!src/vipctl/setup/init' | xargs -0 shellcheck
     # vipctl init puts the first line and the variables before these. They keep lists in words.
-    shellcheck --shell=sh --exclude=SC2086,SC2154 src/setup/init/*.sh
+    shellcheck --shell=sh --exclude=SC2086,SC2154 src/vipctl/setup/init/*.sh
 }
 
 lint_python() {

@@ -18,7 +18,7 @@ pattern="${old//./\\.}"
 
 sed -i "0,/^version = \"$pattern\"$/s//version = \"$new\"/" Cargo.toml
 # Another crate may have the same version, so only the line below one of our names changes.
-sed -i -E "/^name = \"(vipd(-[a-z]+)*|vip-lab)\"$/{n;s/\"$pattern\"/\"$new\"/}" Cargo.lock tests/fuzz/Cargo.lock
+sed -i -E "/^name = \"(vip(d|ctl)(-[a-z]+)*|vip-lab)\"$/{n;s/\"$pattern\"/\"$new\"/}" Cargo.lock tests/fuzz/Cargo.lock
 # The names of the packages, the column VERSION of `vipctl status`, and the README's link to the changelog.
 sed -i -E -e "s/(vipd[-_])$pattern/\1$new/g" -e "s/  $pattern( |$)/  $new\1/" \
     -e "s/\[version [0-9.]+\]\(CHANGELOG/[version ${new%.*}](CHANGELOG/" README.md docs/*.md

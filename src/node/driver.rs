@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Each task makes one call with a deadline. If the engine needs the result, the task sends it as an event. `step`
-//! keeps the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
+//! keeps the number of tasks small. A panic anywhere terminates the process (`vipd/phases.rs`).
 
 mod choices;
 mod clients;
@@ -52,7 +52,7 @@ use crate::rpc::status::{LocalHost, View};
 use crate::systemd::Pulse;
 use crate::timeline::{OutageWatch, Timeline};
 use vipd_api::proto;
-use vipd_cloud::Cloud;
+use vipd_cloud_traits::Cloud;
 use vipd_config::{Config, InForce};
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;

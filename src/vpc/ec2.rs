@@ -34,7 +34,7 @@ use super::tables::{PAGE_SIZES, Tables, of_vpc};
 use super::{
     Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb, imds, routes, user_agent,
 };
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::AwsConfig;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::ASSOCIATION_TIMEOUT;

@@ -29,7 +29,7 @@ use http_body_util::BodyExt as _;
 use super::ec2::Ec2;
 use super::http::bounded;
 use super::{Cloud, CloudError, Fenced, Outcome, Stamp, Swap, Verb};
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::{AwsConfig, SourceDestCheck};
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Vip};

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::dns::Resolver;
 use super::pool::Pool;
 use super::proxy::{Proxy, ProxyClient};
-use vipd_cloud::inspect::Reached;
+use vipd_cloud_traits::inspect::Reached;
 use vipd_transport::tls;
 
 /// The maximum size of a response body. A route is about 300 bytes of XML, and a table has up to 2000 routes. If a

@@ -14,7 +14,7 @@
 
 #![warn(unreachable_pub)]
 
-pub use vipd_cloud::{Cloud, fence};
+pub use vipd_cloud_traits::{Cloud, fence};
 pub use vipd_model::route::{
     CloudError, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb,
 };

@@ -7,7 +7,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::ec2::Ec2;
 use super::{CloudError, Stamp};
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::{InForce, SourceDestCheck};
 use vipd_engine::decide::Event;
 use vipd_model::EniId;

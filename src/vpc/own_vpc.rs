@@ -11,7 +11,7 @@ use std::time::Duration;
 use aws_sdk_ec2::types::RouteTable;
 use parking_lot::Mutex;
 
-use vipd_cloud::inspect::ForeignTables;
+use vipd_cloud_traits::inspect::ForeignTables;
 use vipd_model::{RouteTableId, Time};
 use vipd_runtime::clock;
 

@@ -2,8 +2,8 @@
 
 use super::ec2::Ec2;
 use super::{Stamp, imds};
-use vipd_cloud::inspect::Inspect as _;
-use vipd_cloud::private_ips::Assigned;
+use vipd_cloud_traits::inspect::Inspect as _;
+use vipd_cloud_traits::private_ips::Assigned;
 use vipd_model::EniId;
 
 /// Reads the addresses of `eni` from the instance metadata, which works without EC2's API. Falls back to EC2.

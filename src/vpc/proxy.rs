@@ -28,7 +28,7 @@ use super::dns::Resolver;
 use super::errors::short_causes;
 use super::fence::Over;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
-use vipd_cloud::inspect::Reached;
+use vipd_cloud_traits::inspect::Reached;
 use vipd_engine::decide::Fenced;
 use vipd_runtime::causes::find;
 

@@ -7,7 +7,7 @@ use aws_sdk_ec2::types::{Route, RouteOrigin, RouteState, RouteTable};
 
 use super::{CloudError, ObservedRoutes, UnmanagedRoute};
 use ipnet::IpNet;
-use vipd_cloud::inspect::{TableFacts, UnmanagedTables};
+use vipd_cloud_traits::inspect::{TableFacts, UnmanagedTables};
 use vipd_model::{EniId, Observed, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";

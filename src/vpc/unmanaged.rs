@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::ec2::Ec2;
 use super::{Stamp, UnmanagedRoute};
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::InForce;
 use vipd_engine::decide::Gate;
 use vipd_runtime::send_if_changed;

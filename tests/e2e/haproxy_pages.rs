@@ -4,7 +4,7 @@ use std::process::Command;
 
 use vipd_config::root::Root;
 use vipd_config::{Config, HealthConfig};
-use vipd_diagnosis::haproxy::lacking_settings;
+use vipd_doctor_checks::haproxy::lacking_settings;
 
 use crate::harness::haproxy::Standalone;
 use crate::harness::lab::text;

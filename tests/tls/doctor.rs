@@ -1,9 +1,9 @@
 //! What doctor says of a member's own certificate and of its list, read from where the configuration says.
 
 use vipd_config::Config;
-use vipd_diagnosis::certificate::tls;
-use vipd_diagnosis::finding::{Finding, Level};
-use vipd_diagnosis::host::Root;
+use vipd_doctor_checks::certificate::tls;
+use vipd_doctor_checks::finding::{Finding, Level};
+use vipd_doctor_checks::host::Root;
 use vipd_model::WallMs;
 
 use crate::pki::Pki;

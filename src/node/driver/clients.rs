@@ -6,7 +6,7 @@ use super::Driver;
 use crate::rpc::status::Judgement;
 use crate::timeline::{Failure, OUTAGE_MIN, Observation};
 use vipd_api::verdict::Verdict;
-use vipd_cloud::Cloud;
+use vipd_cloud_traits::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_INTERVAL;
 use vipd_engine::decide::{Event, Notice, Now, Role};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Driver;
 use vipd_api::verdict::Verdict;
-use vipd_cloud::Cloud;
+use vipd_cloud_traits::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::{Change, Exit, NoRestart, Notice, Rationale, Refusal, WaitEnd, Waits};
 use vipd_engine::ledger::{Kind, Phases, cause};

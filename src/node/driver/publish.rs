@@ -8,7 +8,7 @@ use crate::metrics::Gauge;
 use crate::report::is_news;
 use crate::rpc::http::Readiness;
 use vipd_api::proto;
-use vipd_cloud::Cloud;
+use vipd_cloud_traits::Cloud;
 use vipd_datapath::Interface;
 use vipd_model::millis;
 use vipd_runtime::clock;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Driver;
 use crate::report::Received;
 use crate::rpc::status::LastExit;
-use vipd_cloud::Cloud;
+use vipd_cloud_traits::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{Event, Peer};

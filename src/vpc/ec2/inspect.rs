@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use aws_sdk_ec2::types::{
     Filter, NetworkInterface, NetworkInterfacePrivateIpAddress, NetworkInterfaceStatus, Route, RouteState,
 };
-use vipd_cloud::Cloud as _;
-use vipd_cloud::inspect::{
+use vipd_cloud_traits::Cloud as _;
+use vipd_cloud_traits::inspect::{
     EniFacts, ForeignTables, Inspect, InstanceEni, InterfaceAddresses, Reached, TableFacts, UnmanagedTables,
 };
 use vipd_model::route::{CloudError, ElasticIp, Stamp, Swap};

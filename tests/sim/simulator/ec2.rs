@@ -15,8 +15,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use vipd_cloud::Cloud;
-use vipd_cloud::fence::AttemptFence;
+use vipd_cloud_traits::Cloud;
+use vipd_cloud_traits::fence::AttemptFence;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::{
     CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,

@@ -1,5 +1,5 @@
 //! One simulated member: its daemon, and the disk, interface and clock that outlive the daemon. The daemon is assembled
-//! as in `bin/vipd/phases.rs`.
+//! as in `vipd/phases.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -623,7 +623,7 @@ impl Daemon {
         tokio::select! {
             biased;
             () = driver.run(inputs) => {
-                // This mirrors the shutdown in `bin/vipd/relay.rs`.
+                // This mirrors the shutdown in `vipd/relay.rs`.
                 let plan = plan.borrow().clone();
                 let _ = relay_task::close_unless_needed(&kernel, &plan).await;
             }

@@ -1,5 +1,5 @@
 //! `apply.sh`, with a stand-in for `ssh` that answers from files. The choice of the steps is tested against a model in
-//! `src/setup/apply/tests`, and against real hosts in `tests/pack`.
+//! `src/vipctl/setup/apply/tests`, and against real hosts in `tests/pack`.
 
 use vipd_transport::tls::describe;
 

@@ -438,7 +438,7 @@ async fn the_next_host_waits_for_the_end_of_a_reboot() {
 
 #[test]
 fn a_file_that_arrives_in_part_is_refused() {
-    let script = concat!(include_str!("../../../src/operate/rollout/common.sh"), "echo used");
+    let script = concat!(include_str!("../../../src/vipctl/operate/rollout/common.sh"), "echo used");
     let receive = |size: &str| {
         let line = "printf global | sh -c \"$0\" common.sh $1";
         std::process::Command::new("sh").args(["-c", line, script, size]).output().unwrap().stdout

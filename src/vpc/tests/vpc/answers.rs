@@ -6,7 +6,7 @@ use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_model::RouteKey;
 use vipd_vpc::CloudError;
 use vipd_vpc::dns::Resolver;

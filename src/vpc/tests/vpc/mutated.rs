@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use aws_config::imds::credentials::ImdsCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_vpc::dns::Resolver;
 use vipd_vpc::http::http_client;
 use vipd_vpc::imds;

@@ -1,6 +1,6 @@
 //! `route_table_tag` also matches the tables of other VPCs in the region.
 
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::AwsConfig;
 use vipd_vpc::Cloud as _;
 use vipd_vpc::ec2::Ec2;

@@ -4,8 +4,8 @@ use std::assert_matches;
 use std::sync::Mutex;
 
 use tokio::sync::Barrier;
-use vipd_cloud::inspect::EniFacts;
-use vipd_cloud::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::EniFacts;
+use vipd_cloud_traits::inspect::Inspect as _;
 use vipd_config::SourceDestCheck;
 use vipd_model::{EniId, Observed};
 use vipd_vpc::CloudError;

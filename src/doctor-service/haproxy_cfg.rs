@@ -1,0 +1,83 @@
+//! Keeps the member's report on HAProxy's files up to date, and answers `vipctl in-service --reloaded`.
+//!
+//! The gate, `doctor` and `status` share one inspection, and each of them updates the report. So they do not contradict each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Doctor;
+use vipd_api::haproxy_cfg::not_loaded;
+use vipd_api::proto;
+use vipd_doctor_checks::haproxy::{self, Inspection, Loaded};
+use vipd_health::UnknownStart;
+use vipd_model::{millis, truncate};
+use vipd_node::rpc::admin_handler::CannotTell;
+use vipd_runtime::{send_if_changed, until};
+
+/// How often the files' times are checked while HAProxy's process stays the same. Only a changed file is read again.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Doctor {
+    pub async fn watch_haproxy_cfg(self: Arc<Self>) {
+        let mut health = self.health.clone();
+        loop {
+            let process = health.borrow_and_update().process;
+            self.loaded().await;
+            until(&mut health, Some(INSPECTION_INTERVAL), |checkup| checkup.process != process).await;
+        }
+    }
+
+    /// Returns whether HAProxy runs its files, and why its start is unknown if vipd has asked in vain.
+    pub(super) async fn loaded(&self) -> (Loaded, Option<UnknownStart>) {
+        let (config, root) = (self.config(), self.root.clone());
+        let started = match &config.health.haproxy_socket {
+            Some(socket) => Some(vipd_health::start_time(socket).await),
+            None => None,
+        };
+        let inspect = move || haproxy::inspect(&root, &config.health, started.and_then(Result::ok));
+        // The task fails only while the process exits.
+        let Ok(inspection) = tokio::task::spawn_blocking(inspect).await else {
+            return (Loaded::NoProcess, Some(UnknownStart::NoResponse));
+        };
+        send_if_changed(&self.haproxy_cfg, Some(self.report(&inspection)));
+        (inspection.loaded, started.and_then(Result::err))
+    }
+
+    fn report(&self, inspection: &Inspection) -> proto::HaproxyCfg {
+        let (loaded, changed) = match &inspection.loaded {
+            Loaded::Yes => (Some(true), String::new()),
+            Loaded::No(path) => (Some(false), truncate(path)),
+            Loaded::Unknown(_) | Loaded::NoProcess => (None, String::new()),
+        };
+        let keyed = inspection.digest.zip(self.cluster_id.get());
+        proto::HaproxyCfg {
+            checksum: keyed.map_or_default(|(digest, id)| digest.checksum(*id)),
+            loaded,
+            changed,
+        }
+    }
+
+    pub(super) async fn vouch_for_files(&self) -> Result<proto::HaproxyFiles, CannotTell> {
+        if self.config().is_witness() {
+            return Ok(proto::HaproxyFiles::default());
+        }
+        let problem = match self.loaded().await {
+            (_, Some(UnknownStart::NoResponse)) => "HAProxy does not answer on its runtime socket".to_owned(),
+            (Loaded::Yes, _) => String::new(),
+            (Loaded::No(path), _) => not_loaded(&path),
+            (Loaded::Unknown(doubt), _) => {
+                return Err(CannotTell { why: haproxy::describe(&doubt), remedy: haproxy::remedy(&doubt) });
+            }
+            (Loaded::NoProcess, Some(UnknownStart::NotReported)) => {
+                return Err(CannotTell::new("HAProxy is older than 2.4", "upgrade HAProxy"));
+            }
+            (Loaded::NoProcess, None) => {
+                let remedy = "set it to the path of a `stats socket` line in haproxy.cfg";
+                return Err(CannotTell::new("health.haproxy_socket is not set", remedy));
+            }
+        };
+        let (config, root) = (self.config(), self.root.clone());
+        let detection = tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
+        Ok(proto::HaproxyFiles { problem, detection_ms: millis(detection.await.unwrap_or(Duration::MAX)) })
+    }
+}

@@ -1,0 +1,86 @@
+//! The gate between the steps of a rolling change: it tells whether members are in service.
+
+use tokio::time::Instant;
+use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
+use vipd_api::problem::Names;
+use vipd_api::proto::{Member, Status};
+use vipctl_common::error::{Error, Kind};
+
+use crate::client::{Client, Session};
+
+/// What the gate is asked. By default, whether the contacted member is in service.
+#[derive(Clone, Copy, Default)]
+pub struct Question {
+    /// Ask about every member of the cluster.
+    pub all: bool,
+    /// Ask only whether the members vote.
+    pub votes: bool,
+}
+
+/// Checks that the members selected by `question` are in service, and returns them. Fails if any of them is not.
+pub async fn ask(client: &Client, question: Question) -> Result<Vec<Member>, Error> {
+    let Question { all, votes } = question;
+    let deadline = client.deadline();
+    let mut session = client.connect_to_first(deadline).await?;
+    let status = if all { session.status(deadline).await? } else { own_view(&mut session, deadline).await? };
+    let asked = |m: &&Member| all || m.name == status.seen_by;
+    let members: Vec<&Member> = status.members.iter().filter(asked).collect();
+    let lacks = |member| if votes { lacks_a_vote(member, &status) } else { lacks(member) };
+    let lacking: Vec<String> =
+        members.iter().filter_map(|m| Some(format!("{}: {}", m.name, lacks(m)?))).collect();
+    if members.is_empty() || !lacking.is_empty() {
+        let cause = format!("not in service: {}", lacking.join("; "));
+        if members
+            .iter()
+            .flat_map(|member| &member.rejections)
+            .any(|requests| !requests.broken_by_reload.is_empty())
+            && !votes
+        {
+            return Err(Error::new(Kind::Refused, cause, format!("{GO_BACK}; {IF_MAINTENANCE}")));
+        }
+        let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
+        return Err(Error::new(Kind::Refused, cause, next));
+    }
+    if all && !votes {
+        check_drains(&members)?;
+    }
+    Ok(members.into_iter().cloned().collect())
+}
+
+/// A drained member is in service, but takes no clients when the next host goes down.
+fn check_drains(members: &[&Member]) -> Result<(), Error> {
+    let serving = members.iter().filter(|member| !member.witness);
+    let (drained, left): (Vec<&&Member>, Vec<&&Member>) = serving.partition(|member| member.drained);
+    let Some(first) = drained.first() else { return Ok(()) };
+    if left.len() > 1 {
+        return Ok(());
+    }
+    let names = Names::of(drained.iter().map(|member| &member.name));
+    let cause =
+        format!("not in service: {names} {} drained, so no member could take over", names.pick("is", "are"));
+    Err(Error::new(Kind::Refused, cause, format!("vipctl undrain {}", first.name)))
+}
+
+/// Returns the member's local status. If the member has no status yet, the error explains why.
+pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
+    if let Some(status) = session.local.take() {
+        return Ok(status);
+    }
+    session.status(deadline).await.map_err(|error| match error.kind {
+        // Here `NoQuorum` means that the member has not joined a cluster yet.
+        Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
+        _ => error,
+    })
+}
+
+fn lacks(member: &Member) -> Option<String> {
+    if !member.reachable {
+        return Some("it does not answer".to_owned());
+    }
+    Some(member.not_in_service().to_owned()).filter(|why| !why.is_empty())
+}
+
+fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
+    let votes = member.reachable && member.voter && !member.quarantined && status.has_quorum();
+    (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
+}

@@ -1,0 +1,25 @@
+//! `vipctl completion`
+
+use std::process::ExitCode;
+
+use clap::{Args, Command};
+use vipctl_common::console;
+use vipctl_common::error::Error;
+
+/// Print a script that completes vipctl's words in your shell
+///
+/// The output is a script, whatever -o says.
+#[derive(Args)]
+#[command(after_help = "Example:\n  vipctl completion bash > /etc/bash_completion.d/vipctl")]
+pub(crate) struct Arguments {
+    /// The shell that the script is for
+    #[arg(value_enum)]
+    shell: clap_complete::Shell,
+}
+
+pub(crate) fn run(arguments: &Arguments, mut root: Command) -> Result<ExitCode, Error> {
+    let mut script = Vec::new();
+    clap_complete::generate(arguments.shell, &mut root, "vipctl", &mut script);
+    console::print_bytes(&script)?;
+    Ok(ExitCode::SUCCESS)
+}

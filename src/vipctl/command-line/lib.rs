@@ -1,0 +1,157 @@
+//! The command line of vipctl. It parses the arguments, runs the command, and turns its error into an exit code.
+//!
+//! ```text
+//! ctl --+--> operate (status, drain, doctor, ...) --+--> client (which member answers) --+--> cli (errors, output)
+//!       +--> setup (init, apply, install, certs) ---'                                    |
+//!       '--> import (from keepalived) ---------------------------------------------------'
+//! ```
+
+#![warn(unreachable_pub)]
+
+mod arguments;
+mod completion;
+mod manual;
+mod usage;
+
+use std::process::ExitCode;
+
+use clap::CommandFactory as _;
+use clap::error::ErrorKind;
+use vipctl_common::console::{self, Output};
+use vipctl_common::error::{Error, Kind};
+use vipctl_common::reader;
+use vipctl_admin_client::Client;
+use vipctl_operate::{
+    await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
+    rescue, rollout, routes, status, transfer_leader,
+};
+use vipctl_setup::init::access::Access;
+use vipctl_setup::{apply, certs, iam_policy, init, install};
+
+use crate::arguments::{Cli, Verb};
+
+/// Runs the command of this process's arguments.
+pub fn main() -> ExitCode {
+    let cli = match usage::parse() {
+        Ok(cli) => cli,
+        Err(wrong) => return wrong_usage(&usage::as_in_help(wrong)),
+    };
+    let output = cli.global.output;
+    // A single-threaded runtime is enough, because vipctl talks to one member at a time.
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("error: no event loop: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let ended = runtime.block_on(run(cli));
+    // Do not wait for a thread that is still in a DNS lookup.
+    runtime.shutdown_background();
+    match ended {
+        Ok(code) => code,
+        Err(error) => {
+            console::report(&error, output);
+            error.kind.exit_code()
+        }
+    }
+}
+
+/// Runs the command. If no endpoint is named, the directory of `vipctl init` may supply the members and the credentials.
+async fn run(mut cli: Cli) -> Result<ExitCode, Error> {
+    let access =
+        if cli.has_default_endpoint && cli.verb.can_ask_any_member() { Access::find() } else { None };
+    let advice = access.as_ref().and_then(|access| access.fill(&mut cli.global).err());
+    // A rollout reaches the directory's hosts over SSH.
+    let needs_port = !matches!(cli.verb, Verb::Rollout(_));
+    dispatch(cli, access.as_ref()).await.map_err(|error| match advice {
+        Some(next) if needs_port && error.kind == Kind::Unreachable => Error { next, ..error },
+        _ => error,
+    })
+}
+
+async fn dispatch(cli: Cli, access: Option<&Access>) -> Result<ExitCode, Error> {
+    let output = cli.global.output;
+    let client = || Client::new(&cli.global);
+    match cli.verb {
+        Verb::Status(arguments) => status::run(&client()?, output, &arguments).await,
+        Verb::Routes(_) => routes::run(&client()?, output).await,
+        Verb::TransferLeader(arguments) => transfer_leader::run(&client()?, output, arguments).await,
+        Verb::Drain(arguments) => drain::run(&client()?, output, arguments).await,
+        Verb::Undrain(arguments) => order::undrain(&client()?, output, &arguments).await,
+        Verb::Pause(_) => order::pause(&client()?, output).await,
+        Verb::Rebalance(_) => order::rebalance(&client()?, output).await,
+        Verb::Resume(_) => order::resume(&client()?, output).await,
+        Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
+        Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
+        Verb::Init(arguments) => init::run(&arguments, output),
+        Verb::Apply(arguments) => apply::run(&arguments, output).await,
+        Verb::Rollout(arguments) => {
+            rollout::run(&cli.global, access.map(|access| &access.blueprint), &arguments).await
+        }
+        Verb::Install(arguments) => install::run(&arguments, output).await,
+        Verb::Certs(arguments) => certs::run(&arguments, output),
+        Verb::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
+        Verb::Report(arguments) => report::run(&cli.global, &arguments).await,
+        Verb::Rescue(_) => rescue::run(&client()?, output).await,
+        Verb::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,
+        Verb::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
+        Verb::AwaitTermination(arguments) => await_termination::run(&client()?, output, &arguments).await,
+        Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
+        Verb::Check(arguments) => check::run(&cli.global, arguments).await,
+        Verb::Follow(arguments) => reader::while_read(follow::run(&client()?, output, arguments)).await,
+        Verb::Import(arguments) => vipctl_import::run(&arguments, output),
+        Verb::Completion(arguments) => completion::run(&arguments, Cli::command()),
+        Verb::Manual(arguments) => manual::run(&arguments, Cli::command()),
+    }
+}
+
+/// Reports a usage error, with clap's own message or as JSON. Parsing has failed, so the raw arguments are searched for
+/// `-o json`.
+fn wrong_usage(wrong: &clap::Error) -> ExitCode {
+    let asked_for_help = matches!(wrong.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    let arguments: Vec<String> =
+        std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let wants_json = arguments.iter().any(|a| ["-ojson", "-o=json", "--output=json"].contains(&a.as_str()))
+        || arguments
+            .array_windows()
+            .any(|[flag, value]| (flag == "-o" || flag == "--output") && value == "json");
+    let output = if wants_json { Output::Json } else { Output::Table };
+    if let Some(next) = missing_verb(wrong) {
+        if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+            let _ = wrong.print();
+        }
+        console::report(&Error::new(Kind::Usage, "a command is missing", next), output);
+    } else if let Some(error) = usage::move_by_another_name(wrong) {
+        console::report(&error, output);
+    } else if wants_json && !asked_for_help {
+        console::report(&Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help"), output);
+    } else {
+        // Ignore a write error, because there is nowhere left to report it.
+        let _ = wrong.print();
+    }
+    // These are clap's own exit codes: 0 for --help and --version, 2 for the rest.
+    ExitCode::from(u8::try_from(wrong.exit_code()).unwrap_or(2))
+}
+
+/// Returns a hint such as "see vipctl --help" if the error is a missing subcommand. clap's own message is unsuitable:
+/// it is either just the title of the help, or a list that includes hidden commands.
+fn missing_verb(wrong: &clap::Error) -> Option<String> {
+    let kinds = [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
+    if !kinds.contains(&wrong.kind()) {
+        return None;
+    }
+    let text = wrong.to_string();
+    let usage = text.lines().find_map(|line| line.strip_prefix("Usage: ")).unwrap_or("vipctl");
+    let command: Vec<_> = usage.split(' ').take_while(|word| !word.starts_with(['[', '<'])).collect();
+    Some(format!("see {} --help", command.join(" ")))
+}
+
+/// Joins the first paragraph of clap's error message into one line. That paragraph includes the missing arguments or
+/// possible values, which clap prints on separate lines. The usage text after it is dropped.
+fn cause_of(wrong: &clap::Error) -> String {
+    let text = wrong.to_string();
+    let paragraph = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim);
+    let cause = paragraph.collect::<Vec<_>>().join(" ");
+    cause.trim_prefix("error: ").to_owned()
+}

@@ -1,0 +1,161 @@
+//! `vipctl check` is the *checker*: the process that runs one external health check for vipd. It runs the command on
+//! each request from vipd, and sends back the outcome. vipd schedules the runs and counts the results
+//! (`health/external/`).
+
+mod command;
+mod log;
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+use vipctl_common::error::{Error, Kind};
+use vipctl_admin_client::Global;
+use vipd_config::check_socket_beside;
+use vipd_health::external::protocol::{Connection, Hello, Refusal, Request};
+
+use self::command::CheckCommand;
+use self::log::Log;
+
+/// The delay between connection attempts. A freshly started vipd gives its checkers five seconds to connect.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The checker gives up after this many "permission denied" errors in a row. A single error may be transient, because
+/// vipd sets the socket's permissions only after creating it.
+const DENIALS_MAX: u32 = 10;
+
+/// Run a command as a health check of this host's member
+///
+/// Runs COMMAND again and again, without a shell, and reports each result to vipd. Exit code 0 passes. vipd.toml
+/// declares the check as [health.checks.NAME], with its interval, timeout, rise and fall. Only root and the check's
+/// user may report. The checker outlasts restarts of vipd. If it stops reporting, the member becomes unhealthy.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl check -- pidof nginx
+  vipctl check --name maintenance -- test ! -e /etc/vipd/maintenance
+  vipctl check --name https -- curl -fsSk -o /dev/null https://127.0.0.1/healthz
+
+The unit vipd-check@NAME runs /etc/vipd/checks/NAME in this way.")]
+pub struct Arguments {
+    /// The NAME of [health.checks.NAME] in vipd.toml [default: the only check there]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
+    let socket = socket(&global.endpoints)?;
+    let command = CheckCommand::new(arguments.command)?;
+    let listen = |kind| {
+        signal(kind).map_err(|error| {
+            Error::new(Kind::Failed, format!("cannot wait for signals: {error}"), "try again")
+        })
+    };
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut checker = Checker { name: arguments.name, command, log: Log::start(global.output)? };
+    tokio::select! {
+        // Poll the signals first. The same signal may also have killed the command, which must not be reported as a
+        // failed check.
+        biased;
+        _ = terminate.recv() => Ok(ExitCode::SUCCESS),
+        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
+        error = checker.run(&socket) => Err(error),
+    }
+}
+
+/// Returns the path of the member's socket for checkers. `endpoints` must be a single `unix:` endpoint.
+fn socket(endpoints: &[String]) -> Result<PathBuf, Error> {
+    if let [endpoint] = endpoints
+        && let Some(path) = endpoint.trim().strip_prefix("unix:")
+        && let Some(socket) = check_socket_beside(Path::new(path.trim_prefix("//")))
+    {
+        return Ok(socket);
+    }
+    let cause = format!("a check reports to one member on this host, not to {}", endpoints.join(", "));
+    Err(Error::new(
+        Kind::Usage,
+        cause,
+        "name that member's admin.socket: --endpoint unix:/run/vipd/admin.sock",
+    ))
+}
+
+struct Checker {
+    name: Option<String>,
+    command: CheckCommand,
+    log: Log,
+}
+
+/// The reason why a connection to vipd was closed.
+enum Disconnect {
+    Refused(Refusal),
+    Broken(io::Error),
+}
+
+impl From<io::Error> for Disconnect {
+    fn from(error: io::Error) -> Self {
+        Self::Broken(error)
+    }
+}
+
+impl Checker {
+    /// Serves vipd's requests, and reconnects whenever the connection breaks. Returns only if this checker is not
+    /// allowed to report.
+    async fn run(&mut self, socket: &Path) -> Error {
+        let mut denials = 0;
+        loop {
+            let Err(disconnect) = self.serve(socket).await;
+            let error = match disconnect {
+                Disconnect::Broken(error) => error,
+                Disconnect::Refused(Refusal { is_wrong_name, cause, next }) => {
+                    return Error::new(if is_wrong_name { Kind::Usage } else { Kind::Refused }, cause, next);
+                }
+            };
+            let cause = format!("cannot report to vipd at {}: {error}", socket.display());
+            denials = if error.kind() == ErrorKind::PermissionDenied { denials + 1 } else { 0 };
+            if denials >= DENIALS_MAX {
+                return Error::new(
+                    Kind::Unreachable,
+                    cause,
+                    "let this user enter the socket's directory (mode 0751)",
+                );
+            }
+            let next = "the checker keeps trying; see systemctl status vipd, and restart vipd if it is older than vipctl";
+            self.log.outage(&Error::new(Kind::Unreachable, cause, next));
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
+    /// Answers vipd's requests on one connection.
+    async fn serve(&mut self, socket: &Path) -> Result<Infallible, Disconnect> {
+        let mut connection = Connection::new(UnixStream::connect(socket).await?);
+        connection.send(&Hello { name: self.name.clone() }).await?;
+        loop {
+            let (name, timeout) = match connection.receive().await? {
+                Request::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
+                Request::Refuse(refusal) => return Err(Disconnect::Refused(refusal)),
+            };
+            // Remember the check's name for reconnects. Omitting the name would be ambiguous if a reload added a second
+            // check.
+            let name = self.name.insert(name);
+            let outcome = tokio::select! {
+                outcome = self.command.run(timeout) => outcome,
+                // vipd sends nothing during a run, so this read completes only if vipd has disconnected. Abandon the
+                // run, so that the checker can reconnect in time when vipd restarts.
+                ended = connection.receive::<Request>() => {
+                    return Err(ended.err().unwrap_or_else(|| io::Error::other("unexpected request")).into());
+                }
+            };
+            connection.send(&outcome).await?;
+            self.log.outcome(name, &outcome);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Runs the notify scripts for each state change. The scripts run sequentially, without a shell and with a timeout.
+
+use std::io;
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::fs::{Access, access};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::sync::mpsc::Receiver;
+use tokio::time::timeout;
+use vipctl_common::console::{self, Output};
+use vipctl_common::error::{Error, Kind};
+use vipctl_common::keepalived::split_command;
+
+use super::states::State;
+
+/// The time between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// A program and its arguments.
+struct Script {
+    option: &'static str,
+    program: String,
+    arguments: Vec<String>,
+}
+
+/// A queued state change, with the four arguments that keepalived passes to a notify script.
+pub(super) struct Call {
+    pub state: State,
+    pub four: [String; 4],
+}
+
+/// The scripts, and how long each may run.
+pub(super) struct Scripts {
+    /// The state-specific scripts, such as `--notify-master`. They get no extra arguments.
+    of_state: Vec<(State, Script)>,
+    /// The `--notify` script, which runs on every state change. It gets keepalived's four arguments.
+    of_all: Option<Script>,
+    limit: Duration,
+}
+
+/// The reasons why a script failed.
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error("cannot be started: {0}")]
+    Start(io::Error),
+    #[error("ended with {0}")]
+    Status(ExitStatus),
+    #[error("was stopped after {} s", .0.as_secs_f64())]
+    TooLong(Duration),
+}
+
+impl Scripts {
+    pub(super) fn new(limit: Duration) -> Self {
+        Self { of_state: Vec::new(), of_all: None, limit }
+    }
+
+    /// Parses the command in `text`, and registers it for `state`, or for all states if `state` is `None`. Returns a
+    /// usage error if the command is invalid.
+    pub(super) fn add(
+        &mut self,
+        option: &'static str,
+        state: Option<State>,
+        text: &str,
+    ) -> Result<(), Error> {
+        let wrong = |cause: String, next: &str| Error::new(Kind::Usage, format!("{option}: {cause}"), next);
+        let words = split_command(text).map_err(|error| {
+            wrong(error.to_string(), "write a program and its arguments as in keepalived.conf")
+        })?;
+        let mut words = words.into_iter();
+        let program = words.next().unwrap_or_default();
+        let path = Path::new(&program);
+        if !path.is_absolute() {
+            return Err(wrong(format!("{program} is not a full path"), "name the program from / on"));
+        }
+        let is_program = path.is_file() && access(path, Access::EXEC_OK).is_ok();
+        if !is_program {
+            let cause = format!("{program} is not a program that this user may run");
+            return Err(wrong(cause, "correct the path, or its owner and mode (chmod 755)"));
+        }
+        let script = Script { option, program, arguments: words.collect() };
+        match state {
+            Some(state) => self.of_state.push((state, script)),
+            None => self.of_all = Some(script),
+        }
+        Ok(())
+    }
+
+    /// Runs the scripts for each change, one after the other.
+    pub(super) async fn run_all(self, mut waiting: Receiver<Call>) {
+        while let Some(Call { state, four }) = waiting.recv().await {
+            self.run(state, &four).await;
+        }
+    }
+
+    /// Runs the scripts for `state`. The generic `--notify` script runs last, as in keepalived.
+    async fn run(&self, state: State, four: &[String; 4]) {
+        for (_, script) in self.of_state.iter().filter(|(of, _)| *of == state) {
+            self.run_one(script, &[], state).await;
+        }
+        if let Some(script) = &self.of_all {
+            self.run_one(script, four, state).await;
+        }
+    }
+
+    async fn run_one(&self, script: &Script, more: &[String], state: State) {
+        if let Err(failed) = script.run(more, self.limit).await {
+            let Script { option, program, .. } = script;
+            let cause = format!("{option}: {program} {failed}, at the change to {}", state.into_str());
+            let next = "the next change runs it again; vipctl follow --help has its time limit";
+            console::report(&Error::new(Kind::Failed, cause, next), Output::Table);
+        }
+    }
+}
+
+impl Script {
+    async fn run(&self, more: &[String], limit: Duration) -> Result<(), Failed> {
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).args(more).stdin(Stdio::null());
+        // The script gets a process group of its own, so that its children can be stopped as well.
+        let mut child = command.process_group(0).spawn().map_err(Failed::Start)?;
+        let status = match timeout(limit, child.wait()).await {
+            Ok(ended) => ended.map_err(Failed::Start)?,
+            Err(_elapsed) => {
+                stop(&mut child).await;
+                return Err(Failed::TooLong(limit));
+            }
+        };
+        if status.success() { Ok(()) } else { Err(Failed::Status(status)) }
+    }
+}
+
+/// Terminates the script and its children with SIGTERM, followed by SIGKILL.
+async fn stop(child: &mut Child) {
+    let Some(group) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
+    let _ = kill_process_group(group, Signal::TERM);
+    let _ = timeout(GRACE, child.wait()).await;
+    // Send SIGKILL even if the script has exited, because its children may still be running.
+    let _ = kill_process_group(group, Signal::KILL);
+    let _ = child.wait().await;
+}

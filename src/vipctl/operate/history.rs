@@ -1,0 +1,171 @@
+//! `vipctl history`
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use vipd_api::proto::{History, HistoryRequest, Move, OperatorRequest, Outage, OutageCause, Reset, Status};
+use vipctl_common::console::Output;
+use vipctl_common::error::Error;
+use vipctl_common::render::{self, Column, Tone, Width, clean, dash, tone};
+use vipctl_admin_client::Client;
+
+use crate::moves::{self, ms};
+
+/// Show the moves, outages, reset connections and operators' requests, newest first
+///
+/// Every member tells the same story. The first line names the asked member. If it has no majority, a second line warns
+/// that newer entries may be missing. The moves come from the Raft log. The other entries are kept in the members'
+/// memory, and a line below the table says since when they are complete.
+///
+/// With -o json only the list of the moves is printed, unless you add --timeline. If there are many moves and many route
+/// tables, the older moves are shown without EC2's request ids. The field request_ids_left_out counts the omitted ids.
+///
+/// With zonal routing, a reassignment is listed whenever route tables or Elastic IPs go to another member.
+///
+/// The new owner times each move, starting from the old owner's last message. In a switchover, the old owner sends that
+/// message only after it has judged HAProxy's health and finished its own EC2 calls.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl history -n 3
+  vipctl history -n 0 -o json | jq '.[] | [.at, .kind, .total_ms] | @tsv' -r
+  vipctl history -n 0 -o json --timeline | jq '[.outages[].total_ms] | add'")]
+pub struct Arguments {
+    /// How many moves to show, with what has happened since the move before them; 0 shows all that the cluster keeps
+    #[arg(short = 'n', long = "limit", value_name = "N", default_value_t = 10)]
+    limit: u32,
+    /// With -o json, print an object with the lists moves, outages, resets and requests
+    #[arg(long)]
+    timeline: bool,
+}
+
+pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+    let deadline = client.deadline();
+    let mut session = client.connect(deadline).await?;
+    let request = HistoryRequest { limit: arguments.limit };
+    let mut history = session.history(request, deadline).await?;
+    for m in &mut history.moves {
+        m.at = moves::time_ms(&m.at);
+    }
+    let text = || seen_by(session.local.as_ref()) + &page(&history);
+    if arguments.timeline {
+        output.print(&history, text)?;
+    } else {
+        output.print(&history.moves, text)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a header showing which member supplied the history. The header warns if the member has no quorum, because
+/// the member's copy of the log may then lack newer moves.
+fn seen_by(member: Option<&Status>) -> String {
+    let Some(member) = member else { return String::new() };
+    let name = clean(&member.seen_by);
+    let mut line = format!("{}   {} {name}\n", tone(Tone::Bold, &member.cluster), tone(Tone::Dim, "seen by"));
+    if !member.has_quorum() {
+        let why = "it has no majority: newer moves may be missing; ask another member: --endpoint URL";
+        line.push_str(&format!("  {} {why}\n", tone(Tone::Warn, "!")));
+    }
+    line + "\n"
+}
+
+fn page(history: &History) -> String {
+    let width = Width::of_stdout();
+    let mut page = table(history, width);
+    if history.entries_left_out > 0 {
+        let count = history.entries_left_out;
+        page.push_str(&format!("older entries left out: {count}; vipctl history -n 0 shows all\n"));
+    }
+    let known = format!("outages, resets and requests are known since {}", history.known_since());
+    page.push_str(&width.paragraph("", &tone(Tone::Dim, &known)));
+    for outage in history.outages.iter().filter(|outage| outage.causes.len() > 1) {
+        page.push_str(&format!("\n{}  the causes of this outage\n", tone(Tone::Dim, &outage.at)));
+        for cause in &outage.causes {
+            page.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, &cause.at)), &in_words(cause)));
+        }
+    }
+    page.extend(history.moves.iter().map(|m| details(m, width)));
+    page
+}
+
+fn table(history: &History, width: Width) -> String {
+    let mut rows: Vec<Vec<String>> = history.moves.iter().map(move_row).collect();
+    rows.extend(history.outages.iter().map(outage_row));
+    rows.extend(history.resets.iter().map(reset_row));
+    rows.extend(history.requests.iter().map(request_row));
+    if rows.is_empty() {
+        return "no moves yet\n".into();
+    }
+    let columns = [
+        Column::left("WHEN"),
+        Column::left("KIND"),
+        Column::left("FROM"),
+        Column::left("TO"),
+        Column::right("TERM"),
+        Column::right("TOTAL"),
+        Column::left("REASON"),
+    ];
+    // The times sort as text.
+    rows.sort_by(|one, other| other.first().cmp(&one.first()));
+    width.table(&columns, rows)
+}
+
+fn move_row(m: &Move) -> Vec<String> {
+    vec![
+        dash(&m.at),
+        moves::move_kind(m),
+        dash(m.from.as_deref().unwrap_or_default()),
+        dash(&m.to),
+        m.term.to_string(),
+        m.total_ms.map_or_else(|| "-".into(), ms),
+        dash(&m.reason),
+    ]
+}
+
+/// The row of an entry that is no move.
+fn row(at: &str, kind: String, total: &str, reason: &str) -> Vec<String> {
+    vec![dash(at), kind, dash(""), dash(""), dash(""), dash(total), dash(reason)]
+}
+
+fn outage_row(outage: &Outage) -> Vec<String> {
+    let total =
+        outage.total_ms.map_or_default(|ms| format!("{:.1} s", Duration::from_millis(ms).as_secs_f64()));
+    let end = outage.until.as_ref().map_or_else(|| "goes on".to_owned(), |until| format!("until {until}"));
+    let cause = outage.causes.first().map_or_default(in_words);
+    let more = if outage.causes.len() > 1 { " (more below)" } else { "" };
+    row(&outage.at, tone(Tone::Bad, "outage"), &total, &format!("{end}: {cause}{more}"))
+}
+
+fn in_words(cause: &OutageCause) -> String {
+    if cause.has_majority {
+        clean(&cause.cause)
+    } else {
+        clean(&format!("{} (seen by {}, without a majority)", cause.cause, cause.seen_by))
+    }
+}
+
+fn reset_row(Reset { at, member, connections, reason }: &Reset) -> Vec<String> {
+    let connections = render::connections(*connections);
+    row(at, tone(Tone::Warn, "reset"), "", &format!("{connections} reset on {member}: {reason}"))
+}
+
+fn request_row(OperatorRequest { at, operator, command }: &OperatorRequest) -> Vec<String> {
+    row(at, "request".to_owned(), "", &format!("{command}, by {operator}"))
+}
+
+/// The phases of a move, and its calls to EC2.
+fn details(m: &Move, width: Width) -> String {
+    let mut text = "\n".to_owned();
+    text.push_str(&width.paragraph(&format!("{}  ", tone(Tone::Dim, &m.at)), &moves::move_in_words(m)));
+    text.push_str(&moves::waterfall(m));
+    if !m.request_ids.is_empty() {
+        let ids = tone(Tone::Dim, &m.request_ids.join(" "));
+        text.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, "EC2 requests")), &ids));
+    }
+    if m.request_ids_left_out != 0 {
+        let left_out = format!("{} left out: the new owner's log has them", m.request_ids_left_out);
+        text.push_str(&format!("  {} {left_out}\n", tone(Tone::Dim, "EC2 requests")));
+    }
+    text
+}

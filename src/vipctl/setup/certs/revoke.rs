@@ -1,0 +1,232 @@
+//! `vipctl certs revoke`
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
+use serde::Serialize;
+use vipctl_common::cluster_dir::has_run_in;
+use vipctl_common::console::Output;
+use vipctl_common::error::{Error, Kind};
+use vipctl_common::shell::shell_word;
+use vipctl_common::{new_file, render};
+use vipd_runtime::clock::wall;
+use vipd_transport::tls::{Revoked, describe, describe_lists, revoked};
+
+use super::ca::Ca;
+use super::files::{CRL, days_left, failed, moment};
+use super::record::{Certificate, Record};
+
+const ROLES: [&str; 3] = ["member", "operator", "viewer"];
+
+/// Revoke certificates: writes crl.pem, for the members' tls.crl
+///
+/// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
+/// list. A member that loads the list rejects the revoked certificates, closes their open connections at once, and
+/// passes the list on to the other members. A holder who still needs access needs a new certificate.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl certs revoke operator alice --dir edge
+  vipctl certs revoke member az-c --dir edge
+  vipctl certs revoke old/az-b.pem old/az-c.pem --dir pki")]
+pub(crate) struct Arguments {
+    /// A role (member, operator or viewer) and a name, or certificate files. If omitted, the list is only created or
+    /// re-signed
+    #[arg(value_name = "ROLE NAME | FILE")]
+    files: Vec<PathBuf>,
+    /// The directory with ca.pem and ca.key, where crl.pem is written
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+}
+
+#[derive(Serialize)]
+struct List {
+    crl: PathBuf,
+    cluster: Option<String>,
+    revoked: Vec<String>,
+    certificates: usize,
+    warnings: Vec<String>,
+}
+
+pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+    let dir = &arguments.dir;
+    let ca = Ca::read(dir)?;
+    let record = Record::read(dir, &ca.certificate)?;
+    let leaves = match &arguments.files[..] {
+        [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
+            of_holder(&record, &format!("{} {}", role.display(), name.display()), dir)?
+        }
+        files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
+    };
+    let all = extend_list(&ca, dir, &leaves)?;
+    let is_overlooked = |one: &&Certificate| {
+        let is_valid = !one.is_among(&all) && days_left(one.lifetime.until) >= 0;
+        is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
+    };
+    let overlooked: BTreeSet<String> =
+        record.certificates().iter().filter(is_overlooked).filter_map(Certificate::holder).collect();
+    let dir_word = shell_word(&dir.to_string_lossy());
+    let warning = |holder| {
+        format!(
+            "{holder} has other certificates that stay valid: vipctl certs revoke {holder} --dir {dir_word}"
+        )
+    };
+    let list = List {
+        crl: dir.join(CRL),
+        cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
+        revoked: leaves.iter().map(|leaf| leaf.identity.clone()).collect(),
+        certificates: all.len(),
+        warnings: overlooked.iter().map(warning).collect(),
+    };
+    output.print(&list, || summary(&list, &leaves, dir))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Signs the list in `dir` again, with `leaves` added. Returns all its entries.
+pub(crate) fn extend_list(ca: &Ca, dir: &Path, leaves: &[Certificate]) -> Result<Vec<Revoked>, Error> {
+    let path = dir.join(CRL);
+    let mut all = entries(&path)?;
+    for leaf in leaves {
+        if !leaf.is_among(&all) {
+            all.push(Revoked { serial: leaf.serial.clone(), at: wall() });
+        }
+    }
+    write_list(ca, &path, all.clone())?;
+    Ok(all)
+}
+
+fn summary(list: &List, leaves: &[Certificate], dir: &Path) -> String {
+    let holders: BTreeSet<&String> = list.revoked.iter().collect();
+    let mut lines = Vec::new();
+    for who in holders {
+        let own = Vec::from_iter(leaves.iter().filter(|leaf| leaf.identity == *who));
+        lines.push(format!("revoked {} of {who}", own.len()));
+        lines.extend(own.iter().map(|leaf| {
+            let (from, until) = (leaf.lifetime.from.rfc3339(), leaf.lifetime.until.rfc3339());
+            format!("  valid from {from} until {until}, serial {}", leaf.serial_text())
+        }));
+    }
+    if !leaves.is_empty() {
+        lines.push("If a colleague has issued a later certificate, pull, and revoke again".to_owned());
+    }
+    lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
+    if has_run_in(dir) {
+        let dir = shell_word(&dir.to_string_lossy());
+        lines.push(format!("next: vipctl init --dir {dir} && sh {dir}/apply.sh"));
+        if list.revoked.iter().any(|identity| identity.contains("/member/")) {
+            lines.push(
+                "That sends the member's host a new key. If an intruder may be there, follow SECURITY.md, \"If a member's key is stolen\""
+                    .to_owned(),
+            );
+        }
+    } else {
+        lines.push("next: copy the list to tls.crl of a running member".to_owned());
+    }
+    lines.iter().map(|line| render::clean(line) + "\n").collect()
+}
+
+fn of_holder(record: &Record, wanted: &str, dir: &Path) -> Result<Vec<Certificate>, Error> {
+    let found = record.of(wanted);
+    if !found.is_empty() {
+        return Ok(found.into_iter().cloned().collect());
+    }
+    let holders: BTreeSet<String> = record.certificates().iter().filter_map(Certificate::holder).collect();
+    let cause = format!("{} has no certificate of {wanted}", dir.display());
+    let next =
+        format!("name the certificate's file, or another holder: {}", Vec::from_iter(holders).join(", "));
+    Err(Error::new(Kind::Usage, cause, next))
+}
+
+fn of_file(ca: &Ca, file: &Path) -> Result<Certificate, Error> {
+    let unfit = |why: String| {
+        let cause = format!("{}: {why}", file.display());
+        Error::new(
+            Kind::Usage,
+            cause,
+            "name a role and a name, or the certificate's file as certs issue wrote it",
+        )
+    };
+    let pem = vipd_config::file::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
+    let described = describe(&pem).map_err(|e| unfit(e.to_string()))?;
+    let Some(leaf) = described.into_iter().find(|certificate| !certificate.is_ca) else {
+        let cause =
+            format!("{} is a CA's certificate, which a revocation list cannot revoke", file.display());
+        let next = "make a new CA (vipctl certs init), issue new certificates, and remove the old CA from every tls.ca";
+        return Err(Error::new(Kind::Usage, cause, next));
+    };
+    if leaf.issuer != ca.certificate.subject {
+        return Err(unfit(format!(
+            "it was issued by {}, not by the CA {}",
+            leaf.issuer, ca.certificate.subject
+        )));
+    }
+    Ok(Certificate::of(&leaf))
+}
+
+fn entry(one: Revoked) -> RevokedCertParams {
+    RevokedCertParams {
+        serial_number: SerialNumber::from(one.serial),
+        revocation_time: moment(one.at),
+        reason_code: None,
+        invalidity_date: None,
+    }
+}
+
+/// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
+/// would lose revocations.
+pub(crate) fn entries(path: &Path) -> Result<Vec<Revoked>, Error> {
+    let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
+    let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
+                  only if it never was a revocation list";
+    match vipd_config::file::read(path) {
+        Ok(pem) => revoked(&pem).map_err(|error| refused(error.to_string(), broken)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(refused(error.to_string(), "let this user read the file; do not move it away")),
+    }
+}
+
+/// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
+fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
+    // CRL numbers must increase (RFC 5280, section 5.2.3). Of two lists with the same entries, a member keeps the one with the
+    // higher number. The time orders even the lists of two copies of the directory. The old number counts too, because this
+    // clock may be behind.
+    let old = describe_lists(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
+    let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(wall().0, u64::max);
+    new_file::replace(path, sign(ca, number, all)?.as_bytes(), 0o644, None)
+}
+
+/// Signs a list without entries. Its number is low, so that a member which has a later list does not keep this one too.
+pub(crate) fn empty_list(ca: &Ca) -> Result<String, Error> {
+    sign(ca, 1, Vec::new())
+}
+
+/// Signs a list with the entries of `all` that are not the members'. Returns `None` if `all` has none of a member. The
+/// result has the lowest number, so that a member drops it as soon as it has the whole list.
+pub(crate) fn list_without_members(
+    ca: &Ca,
+    record: &Record,
+    all: &[Revoked],
+) -> Result<Option<String>, Error> {
+    let mut members = record.certificates().to_vec();
+    members.retain(|leaf| leaf.holder().is_some_and(|holder| holder.starts_with("member ")));
+    let (of_members, others): (Vec<_>, Vec<_>) =
+        all.iter().cloned().partition(|one| members.iter().any(|leaf| leaf.serial == one.serial));
+    if of_members.is_empty() { Ok(None) } else { sign(ca, 0, others).map(Some) }
+}
+
+fn sign(ca: &Ca, number: u64, all: Vec<Revoked>) -> Result<String, Error> {
+    let list = CertificateRevocationListParams {
+        this_update: moment(wall()),
+        next_update: moment(ca.certificate.lifetime.until),
+        crl_number: SerialNumber::from(number),
+        issuing_distribution_point: None,
+        revoked_certs: all.into_iter().map(entry).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))
+}

@@ -1,0 +1,145 @@
+//! Writes the files in a cluster's directory.
+//!
+//! | file | made |
+//! |---|---|
+//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list grows when a host leaves |
+//! | `group.toml` | once. The operator edits it, and options add to it |
+//! | `.gitignore`, `.gitattributes` | once. Each run adds the lines that they lack |
+//! | `apply.sh`, `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `issued.list`, `revisions`, `state/` | by each run |
+//! | `operator.pem`, `operator.key` | if they are missing, revoked, or past half of their lifetime |
+//! | `issued/` | with each new certificate |
+//! | `aws.added` | by `aws.sh` |
+
+use std::path::Path;
+
+use vipctl_common::cluster_dir::has_run_in;
+use vipctl_common::error::{Error, Kind};
+use vipctl_common::new_file::replace;
+use vipctl_common::shell::shell_word;
+use vipd_config::bundle::{Blueprint, Bundle};
+use vipd_model::Name;
+
+use super::directory::{APPLY_SCRIPT, AWS_SCRIPT, bundle_path, has_ca, read_bundle};
+use super::history::Run;
+use super::keys::Keys;
+use super::pki::Pki;
+use super::{description, script};
+use crate::certs::ca::{self, CaCertificate};
+use crate::certs::files::{CA_CERT, CRL, add_lines, ignore_secrets, make_dir};
+use crate::certs::init;
+
+pub(super) const DEFAULT_CLUSTER: &str = "edge";
+
+/// Returns the cluster's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
+pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+    if has_ca(dir) {
+        return CaCertificate::read(dir)?.cluster_of(dir, asked);
+    }
+    if has_run_in(dir) {
+        let cause = format!("{} has a cluster, but not its CA", dir.display());
+        return Err(Error::new(
+            Kind::Refused,
+            cause,
+            "put ca.pem back; for a new cluster, name another --dir",
+        ));
+    }
+    asked.map_or(DEFAULT_CLUSTER, Name::as_str).parse().map_err(Error::bug)
+}
+
+/// Returns the CA in `dir`. Creates the CA if it is missing. `description` is the text of `group.toml`.
+pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<Pki, Error> {
+    make_dir(dir)?;
+    // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
+    ignore_secrets(dir)?;
+    add_lines(
+        &dir.join(".gitattributes"),
+        "# A shell cannot read a script with CRLF.",
+        &["* text=auto eol=lf"],
+    )?;
+    if !has_ca(dir) {
+        // A CA without this file would pass for that of a running cluster.
+        write_description(dir, description)?;
+        init::create(dir, cluster, init::CA_DAYS)?;
+    }
+    Pki::open(dir, cluster)
+}
+
+/// Writes `text` to `group.toml`, unless the file has it already.
+pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), Error> {
+    // Resolve symlinks first. `group.toml` may be a link into a repository, and must not be replaced by a regular file.
+    let path = dir.join(description::FILE);
+    let path = path.canonicalize().unwrap_or(path);
+    if vipd_config::file::read_to_string(&path).ok().as_deref() == Some(text) {
+        return Ok(());
+    }
+    replace(&path, text.as_bytes(), 0o644, None)
+}
+
+/// Writes a bundle for each host, and deletes those of former hosts. `first` is the oldest known configuration.
+pub(super) fn write_bundles(
+    pki: &Pki,
+    run: &Run,
+    keys: &Keys,
+    first: Option<&Blueprint>,
+    revisions: &[u32],
+) -> Result<(), Error> {
+    let (dir, blueprint) = (&pki.dir, &run.setup.blueprint);
+    let (ca, crl) = (pem(dir, CA_CERT)?, pem(dir, CRL)?);
+    let first = first.filter(|first| *first != blueprint);
+    for host in &blueprint.hosts {
+        let pair = keys.bundled.get(&host.name);
+        let bundle = Bundle {
+            member: host.name.clone(),
+            blueprint: blueprint.clone(),
+            earlier: first.filter(|first| first.host(&host.name).is_some()).cloned(),
+            revisions: revisions.to_vec(),
+            ca: ca.clone(),
+            crl: crl.clone(),
+            // A bundle without a key cannot start a new host.
+            joining_crl: if pair.is_some() { joining_list(pki, &host.name, &crl)? } else { None },
+            cert: pair.map(|pair| pair.cert.clone()),
+            key: pair.map(|pair| pair.key.clone()),
+        };
+        write_bundle(dir, &bundle)?;
+    }
+    for former in run.departures.iter().flatten().filter(|former| blueprint.host(&former.name).is_none()) {
+        // Ignore errors, because an earlier run may already have deleted the bundle.
+        let _ = std::fs::remove_file(bundle_path(dir, &former.name));
+    }
+    Ok(())
+}
+
+pub(super) fn write_bundle(dir: &Path, bundle: &Bundle) -> Result<(), Error> {
+    replace(&bundle_path(dir, &bundle.member), bundle.write().map_err(Error::bug)?.as_bytes(), 0o600, None)
+}
+
+/// Reads a PEM file of `dir`. The hosts compare bytes, so the line ends must not depend on the checkout.
+pub(super) fn pem(dir: &Path, file: &str) -> Result<String, Error> {
+    Ok(vipd_config::file::decode(&ca::read(&dir.join(file))?).replace('\r', ""))
+}
+
+/// Without `ca.key`, a new host starts with the list that it got together with its key.
+fn joining_list(pki: &Pki, name: &Name, crl: &str) -> Result<Option<String>, Error> {
+    if pki.can_sign() {
+        return pki.joining_list();
+    }
+    Ok(read_bundle(&pki.dir, name).map(|old| old.joining_crl.unwrap_or(old.crl)).filter(|list| list != crl))
+}
+
+pub(super) fn write_scripts(dir: &Path, run: &Run, owner: Option<&Name>) -> Result<(), Error> {
+    let own = std::env::current_exe().unwrap_or_default();
+    let apply = format!(
+        "#!/bin/sh\n\
+         # Puts this directory in force. For the options, add --help.\n\
+         vipctl={}\n\
+         [ -x \"$vipctl\" ] || vipctl=vipctl\n\
+         exec \"$vipctl\" apply --dir=\"$(dirname -- \"$0\")\" \"$@\"\n",
+        shell_word(&own.to_string_lossy())
+    );
+    let undo = script::undo(&run.setup, &run.earlier)?;
+    let prepare = script::prepare(&run.setup, &run.earlier, owner)?;
+    for (file, text) in [("aws-undo.sh", undo), (AWS_SCRIPT, prepare), (APPLY_SCRIPT, apply)] {
+        replace(&dir.join(file), text.as_bytes(), 0o755, None)?;
+    }
+    Ok(())
+}

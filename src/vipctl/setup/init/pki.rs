@@ -1,0 +1,141 @@
+//! The CA of a cluster's directory, as `init` uses it. Only issuing and revoking need `ca.key`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use vipctl_common::error::Error;
+use vipctl_common::new_file::replace;
+use vipd_model::Name;
+use vipd_transport::tls::{Identity, Revoked, Role};
+
+use crate::certs::ca::{Ca, CaCertificate, Pair};
+use crate::certs::files::{CRL, days_left};
+use crate::certs::record::{Certificate, Record, serial_text};
+use crate::certs::revoke;
+
+pub(super) struct Pki {
+    pub dir: PathBuf,
+    pub ca: CaCertificate,
+    cluster: Name,
+    /// The CA with its key, or the reason why the key cannot be used.
+    signer: Result<Ca, Error>,
+    record: Record,
+    revoked: Vec<Revoked>,
+    /// The certificates that are issued, and not in the record yet.
+    unrecorded: Vec<(Identity, String)>,
+}
+
+impl Pki {
+    /// Reads the CA in `dir`. Creates its revocation list if that is missing.
+    pub(super) fn open(dir: &Path, cluster: &Name) -> Result<Self, Error> {
+        let ca = CaCertificate::read(dir)?;
+        let record = Record::read(dir, &ca)?;
+        let list = dir.join(CRL);
+        let revoked = revoke::entries(&list)?;
+        let pki = Self {
+            dir: dir.to_owned(),
+            ca,
+            cluster: cluster.clone(),
+            signer: Ca::read(dir),
+            record,
+            revoked,
+            unrecorded: Vec::new(),
+        };
+        if !list.exists() {
+            let signer = pki.signer(&format!("{} has to be created", list.display()))?;
+            replace(&list, revoke::empty_list(signer)?.as_bytes(), 0o644, None)?;
+        }
+        Ok(pki)
+    }
+
+    pub(super) fn can_sign(&self) -> bool {
+        self.signer.is_ok()
+    }
+
+    /// `purpose` says in the error why this run needs the key.
+    fn signer(&self, purpose: &str) -> Result<&Ca, Error> {
+        self.signer
+            .as_ref()
+            .map_err(|error| Error { cause: format!("{purpose}, but {error}"), ..error.clone() })
+    }
+
+    /// Returns the known certificates of a holder, the latest last.
+    pub(super) fn certificates(&self, role: Role, name: &Name) -> Vec<&Certificate> {
+        self.record.of(&format!("{} {name}", role.into_str()))
+    }
+
+    pub(super) fn latest(&self, role: Role, name: &Name) -> Option<&Certificate> {
+        self.certificates(role, name).pop()
+    }
+
+    pub(super) fn is_revoked(&self, certificate: &Certificate) -> bool {
+        certificate.is_among(&self.revoked)
+    }
+
+    pub(super) fn issue(&mut self, role: Role, name: &Name, purpose: &str) -> Result<Pair, Error> {
+        let identity = Identity { cluster: self.cluster.clone(), role, name: name.clone() };
+        let pair = self.signer(purpose)?.issue(&identity, None)?;
+        self.unrecorded.push((identity, pair.cert.clone()));
+        Ok(pair)
+    }
+
+    /// Revokes every certificate of the member `name`. Returns those that were not revoked before.
+    pub(super) fn revoke(&mut self, name: &Name) -> Result<Vec<Certificate>, Error> {
+        let known = self.certificates(Role::Member, name);
+        let valid: Vec<Certificate> =
+            known.into_iter().filter(|one| !self.is_revoked(one)).cloned().collect();
+        if !valid.is_empty() {
+            let signer =
+                self.signer(&format!("the key of {name} has to be revoked, because its host leaves"))?;
+            self.revoked = revoke::extend_list(signer, &self.dir, &valid)?;
+        }
+        Ok(valid)
+    }
+
+    /// Signs the list with which a new host starts. Returns `None` if the directory's list revokes no member.
+    pub(super) fn joining_list(&self) -> Result<Option<String>, Error> {
+        revoke::list_without_members(self.signer("a host joins")?, &self.record, &self.revoked)
+    }
+
+    pub(super) fn revoked_serials(&self) -> BTreeSet<String> {
+        self.revoked.iter().map(|entry| serial_text(&entry.serial)).collect()
+    }
+
+    /// Returns a warning for each valid certificate that is older than its holder's last revocation. The copy of the
+    /// directory that has revoked the holder did not know that certificate. `dir` is quoted for a shell.
+    pub(super) fn overlooked(&self, dir: &str) -> Vec<String> {
+        let times = BTreeMap::from_iter(self.revoked.iter().map(|entry| (&entry.serial, entry.at)));
+        let mut last_revocations = BTreeMap::new();
+        for certificate in self.record.certificates() {
+            if let Some(at) = times.get(&certificate.serial) {
+                let last = last_revocations.entry(&certificate.identity).or_insert(at);
+                *last = at.max(last);
+            }
+        }
+        let mut warnings = Vec::new();
+        for certificate in self.record.certificates().iter().filter(|one| !times.contains_key(&one.serial)) {
+            if let Some(holder) = certificate.holder()
+                && last_revocations
+                    .get(&certificate.identity)
+                    .is_some_and(|at| certificate.issued_at() < **at)
+                && days_left(certificate.lifetime.until) >= 0
+            {
+                warnings.push(format!(
+                    "the certificate of {holder} from {} is still valid, although it is older than that holder's last \
+                     revocation. To end it, run vipctl certs revoke {holder} --dir {dir}",
+                    certificate.lifetime.from.rfc3339()
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Writes the record, which then also has the certificates that were only found as files. Call this after the new keys
+    /// are in their files. A certificate in the record would otherwise count as its holder's newest, although its key is lost.
+    pub(super) fn write_record(&mut self) -> Result<(), Error> {
+        for (identity, pem) in std::mem::take(&mut self.unrecorded) {
+            self.record.add(&identity, &pem)?;
+        }
+        self.record.write()
+    }
+}

@@ -1,0 +1,38 @@
+//! Numbers each version of the cluster, so that `vipctl install` can tell whether a bundle comes from an outdated copy of
+//! the directory.
+//!
+//! The file has one revision in each line. It lies outside `state/`, because an operator may have to delete that
+//! directory. A merge of two copies is right if it keeps the lines of both.
+
+use std::path::Path;
+
+use vipctl_common::error::Error;
+use vipctl_common::json;
+use vipctl_common::new_file::replace;
+
+use super::setup::Setup;
+
+const FILE: &str = "revisions";
+
+/// How many revisions are kept. A host that has missed more changes than this needs `vipctl install --roll-back` once.
+const KEPT: usize = 1000;
+
+/// Returns the known revisions, the current one last.
+pub(super) fn read(dir: &Path) -> Vec<u32> {
+    let text = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
+    text.lines().filter_map(|line| line.trim().parse().ok()).collect()
+}
+
+/// Adds a revision if `setup` has changed, and returns all. A change that concerns only AWS counts too, because the hosts
+/// are the only place where an outdated copy can learn of it.
+pub(super) fn update(dir: &Path, has_changed: bool, setup: &Setup) -> Result<Vec<u32>, Error> {
+    let mut known = read(dir);
+    if known.is_empty() || has_changed {
+        // The earlier revisions are part of the checksum, so that a return to an earlier cluster is a new revision.
+        known.push(crc32fast::hash(json::pretty(&(&known, setup))?.as_bytes()));
+        known.drain(..known.len().saturating_sub(KEPT));
+        let lines: Vec<String> = known.iter().map(u32::to_string).collect();
+        replace(&dir.join(FILE), (lines.join("\n") + "\n").as_bytes(), 0o644, None)?;
+    }
+    Ok(known)
+}

@@ -1,0 +1,42 @@
+//! Keeps a bundle from an outdated copy of the cluster's directory from undoing a later rollout.
+
+use vipctl_common::error::{Error, Kind};
+use vipd_config::KeyChange;
+use vipd_config::bundle::Bundle;
+
+use super::changes::Change;
+
+/// The revision of the last installed bundle. Versions before 0.5 write none.
+const PATH: &str = "/etc/vipd/vipd.toml.revision";
+
+/// Fails if `bundle` would make `changes`, although it does not know this host's last change.
+pub(super) fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Error> {
+    if changes.is_empty() || knows_last_change(bundle) {
+        return Ok(());
+    }
+    let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+    Err(Error::new(
+        Kind::Refused,
+        format!(
+            "the bundle does not know this host's last change, and may undo it. It would change {}",
+            changes.join("; ")
+        ),
+        "get the newest copy of the cluster's directory, make your change there, and run vipctl init again. To go back on \
+         purpose, add --roll-back. Nothing was changed",
+    ))
+}
+
+/// Returns the change that records the bundle's revision. A later revision stays, unless `is_forced` is set.
+pub(super) fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
+    let text = bundle.revisions.last().map_or_default(|revision| format!("{revision}\n"));
+    let is_new = bundle.revisions.last().copied() != installed();
+    (is_new && (is_forced || knows_last_change(bundle))).then(|| Change::public(PATH, &text))
+}
+
+pub(super) fn knows_last_change(bundle: &Bundle) -> bool {
+    installed().is_none_or(|revision| bundle.revisions.contains(&revision))
+}
+
+fn installed() -> Option<u32> {
+    vipd_config::file::read_to_string(PATH).ok()?.trim().parse().ok()
+}

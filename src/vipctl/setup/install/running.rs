@@ -1,0 +1,97 @@
+//! Queries the local vipd to check that a restart is safe, and that the member is in service afterwards.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use vipd_api::proto::Status;
+use vipctl_common::console::Output;
+use vipctl_common::error::{Error, Kind};
+use vipctl_admin_client::gate::{self, Question};
+use vipctl_admin_client::{Client, Global};
+use vipd_config::Config;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a member must stay in service before the installation counts as successful. The delay is needed because
+/// `systemctl reload` returns before new health checks have a result.
+const PROOF_PERIOD: Duration = Duration::from_secs(3);
+
+/// A handle to the local vipd. It exists only if vipd is running and has joined a cluster.
+pub(super) struct Running {
+    client: Client,
+    status: Status,
+}
+
+impl Running {
+    pub(super) async fn find(config: Option<&Config>) -> Option<Self> {
+        let client = client(config?).ok()?;
+        let status = client.connect_to_first(client.deadline()).await.ok()?.local?;
+        Some(Self { client, status })
+    }
+
+    /// Returns true if an earlier reload found configuration changes that require a restart.
+    pub(super) fn awaits_restart(&self) -> bool {
+        self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
+    }
+
+    /// Returns true if the cluster has made this member a voter. Any other host has not heard from the members.
+    pub(super) fn is_voter(&self) -> bool {
+        self.status.members.iter().any(|member| member.name == self.status.seen_by && member.voter)
+    }
+
+    pub(super) fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
+    pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
+        let question = Question { all: true, votes: true };
+        wait(&self.client, question, limit, Duration::ZERO).await.map_err(|error| {
+            let cause =
+                format!("a restart could cost the cluster its majority, so nothing was changed: {error}");
+            Error::new(
+                Kind::Refused,
+                cause,
+                "bring that member back first. To restart anyway, leave --wait out",
+            )
+        })
+    }
+}
+
+pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), Error> {
+    wait(&client(config)?, Question::default(), limit, PROOF_PERIOD).await.map_err(|error| {
+        let cause = format!("{} is installed, but {error}", config.member);
+        Error::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")
+    })
+}
+
+/// Polls until the in-service check has passed continuously for `period`. Failed checks are retried until `limit` has
+/// elapsed.
+async fn wait(client: &Client, question: Question, limit: Duration, period: Duration) -> Result<(), Error> {
+    let (deadline, mut since) = (Instant::now() + limit, None);
+    loop {
+        match gate::ask(client, question).await {
+            Ok(_) if since.get_or_insert_with(Instant::now).elapsed() >= period => return Ok(()),
+            Ok(_) => {}
+            Err(error) if Instant::now() >= deadline => return Err(error),
+            Err(_) => since = None,
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn client(config: &Config) -> Result<Client, Error> {
+    let Some(socket) = &config.admin_socket else {
+        let cause = "vipd is installed, but --wait cannot ask it, because admin.socket is switched off";
+        return Err(Error::new(Kind::Usage, cause, "run vipctl in-service --wait 2m over the network"));
+    };
+    Client::new(&Global {
+        endpoints: vec![format!("unix:{}", socket.display())],
+        ca: None,
+        cert: None,
+        key: None,
+        output: Output::Table,
+        timeout: REQUEST_TIMEOUT,
+    })
+}

@@ -14,15 +14,17 @@ use divan::Bencher;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
-use vipd_engine::decide::{Effect, Engine, Event, Gate, Now, Peer, RaftView, Role, Settings, Tunable};
-use vipd_engine::ledger::{Command, Ledger};
-use vipd_model::route::{ObservedRoutes, Outcome};
-use vipd_model::{
-    Epoch, Health, Incarnation, Member as Listed, Name, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term,
-    Time, WallMs,
+use vipd_engine::decide::{
+    Effect, Engine, Event, Gate, MemberSettings, PeerReport, RaftRole, RaftView, ReloadableSettings, StepTime,
 };
-use vipd_raft::store::Store;
-use vipd_raft::types::{Entry, LogId, TypeConfig};
+use vipd_engine::ledger::{Ledger, LedgerCommand};
+use vipd_model::route::{ObservedRoutes, SwapOutcome};
+use vipd_model::{
+    Epoch, Health, Incarnation, MemberDescription as Listed, Name, ObservedRoute, QuorumLossPolicy, RouteKey,
+    RouteTableId, Term, Time, WallMs,
+};
+use vipd_raft::store::RaftStore;
+use vipd_raft::types::{LogId, RaftLogEntry, TypeConfig};
 
 fn main() {
     divan::main();
@@ -52,8 +54,8 @@ fn routes(count: usize) -> Vec<RouteKey> {
     tables(count).into_iter().map(|table| RouteKey::Overlay { table, vip }).collect()
 }
 
-fn claim(member: &str, term: Term, count: usize) -> Command {
-    Command::Claim { member: parsed(member), term, at: WallMs(0), routes: routes(count) }
+fn claim(member: &str, term: Term, count: usize) -> LedgerCommand {
+    LedgerCommand::Claim { member: parsed(member), term, at: WallMs(0), routes: routes(count) }
 }
 
 /// A member whose fake adapters execute the engine's effects immediately.
@@ -69,7 +71,7 @@ impl Member {
     /// Returns a follower. az-b owned the VIP in the previous term, and the routes point to it.
     fn follower(count: usize) -> Self {
         let names = ["az-a", "az-b", "az-c"];
-        let settings = Settings {
+        let settings = MemberSettings {
             elastic_ips: Vec::new(),
             zone_id: None,
             me: parsed("az-a"),
@@ -81,35 +83,35 @@ impl Member {
             attempt_timeout: Duration::from_secs(1),
             address_lifetime: None,
             relay_limit: std::time::Duration::ZERO,
-            tunable: Tunable {
+            reloadable: ReloadableSettings {
                 routing: Default::default(),
                 table_zones: BTreeMap::new(),
-                own: member("az-a"),
+                own_description: member("az-a"),
                 tables: tables(count),
                 create_missing: false,
-                reconcile: Duration::from_secs(10),
-                on_unreachable: vipd_model::OnUnreachable::Move,
+                reconcile_interval: Duration::from_secs(10),
+                on_unreachable: vipd_model::UnreachablePortPolicy::Move,
                 service_ports: Default::default(),
                 required_backends: Default::default(),
                 shutdown_wait: std::time::Duration::ZERO,
-                on_quorum_loss: OnQuorumLoss::Hold,
+                on_quorum_loss: QuorumLossPolicy::Hold,
                 failback: false,
                 min_hold: Duration::from_secs(10),
             },
         };
         let now = Time::from_millis(100_000);
-        let at_b = Observed::Active(Some(parsed("eni-b")));
+        let at_b = ObservedRoute::Active(Some(parsed("eni-b")));
         let cloud = ObservedRoutes {
             tables: tables(count),
             routes: routes(count).into_iter().map(|key| (key, at_b.clone())).collect(),
             ..ObservedRoutes::default()
         };
-        let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
+        let engine = Engine::new(settings, StepTime { time: now, wall: WallMs(0) });
         let mut this = Self { engine, ledger: Ledger::default(), index: 0, now, cloud };
-        this.event(Event::Raft(this.view(Role::Follower, Term(1), Some(OTHERS[0]))));
+        this.event(Event::Raft(this.view(RaftRole::Follower, Term(1), Some(OTHERS[0]))));
         for name in names.into_iter().skip(1) {
-            let peer = Peer { reachable: true, health: Health::Healthy, ..Peer::default() };
-            this.event(Event::Peer(parsed::<Name>(name), peer));
+            let peer = PeerReport { is_reachable: true, health: Health::Healthy, ..PeerReport::default() };
+            this.event(Event::PeerReported(parsed::<Name>(name), peer));
         }
         this.apply(Term(1), &claim("az-b", Term(1), 0));
         this
@@ -118,29 +120,31 @@ impl Member {
     /// Returns a member that became the leader and owner a minute ago.
     fn owner(count: usize) -> Self {
         let mut this = Self::follower(count);
-        this.event(Event::Raft(this.view(Role::Leader, TERM, Some(ME))));
+        this.event(Event::Raft(this.view(RaftRole::Leader, TERM, Some(ME))));
         for _ in 0..600 {
             this.now = this.now + Duration::from_millis(100);
             this.acknowledged();
             this.event(Event::Tick);
         }
-        assert!(this.engine.owns(this.now) && this.ledger.claim.as_ref().is_some_and(|c| c.done));
+        assert!(
+            this.engine.is_owner_with_lease(this.now) && this.ledger.claim.as_ref().is_some_and(|c| c.done)
+        );
         this
     }
 
-    fn view(&self, role: Role, term: Term, leader: Option<Incarnation>) -> RaftView {
+    fn view(&self, role: RaftRole, term: Term, leader: Option<Incarnation>) -> RaftView {
         let all = [ME, OTHERS[0], OTHERS[1]];
         RaftView {
             role,
             term,
             leader,
-            configs: vec![all.into()],
+            voter_sets: vec![all.into()],
             nodes: all.into_iter().zip(["az-a", "az-b", "az-c"].map(member)).collect(),
-            membership: 1,
-            removed: None,
+            membership_version: 1,
+            removal_index: None,
             last_index: self.index,
-            heard: Some(self.now),
-            campaigned: None,
+            last_append_at: Some(self.now),
+            campaigned_at: None,
             has_uncommitted_voters: false,
         }
     }
@@ -153,14 +157,14 @@ impl Member {
         self.event(self.acknowledgement());
     }
 
-    fn apply(&mut self, term: Term, command: &Command) {
+    fn apply(&mut self, term: Term, command: &LedgerCommand) {
         self.index += 1;
         self.ledger.apply(self.index, term.0, command);
         self.event(Event::Applied { ledger: Arc::new(self.ledger.clone()), index: self.index });
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {
-        self.engine.step(Now { time: self.now, wall: WallMs(0) }, event)
+        self.engine.step(StepTime { time: self.now, wall: WallMs(0) }, event)
     }
 
     fn event(&mut self, event: Event) {
@@ -171,9 +175,9 @@ impl Member {
                     self.event(Event::RoutesRead { asked: self.now, result: Ok(self.cloud.clone()) })
                 }
                 Effect::Swap(swap, permit) => {
-                    let target = Observed::Active(Some(swap.eni.clone()));
+                    let target = ObservedRoute::Active(Some(swap.eni.clone()));
                     self.cloud.routes.insert(swap.route.clone(), target);
-                    let outcome = Outcome::Done { request_id: None };
+                    let outcome = SwapOutcome::Done { request_id: None };
                     self.event(Event::Swapped { swap, epoch: permit.epoch(), outcome });
                 }
                 Effect::AddAddress(vip, _) | Effect::RestoreAddress(vip) => {
@@ -185,16 +189,16 @@ impl Member {
                 | Effect::LimitAddress(..)
                 | Effect::Relay(_)
                 | Effect::Probe(_)
-                | Effect::Announce
+                | Effect::PublishReport
                 | Effect::ReadZones
                 | Effect::DryRun(_)
                 | Effect::Transfer(_)
-                | Effect::FallSilent { .. }
+                | Effect::PauseHeartbeats { .. }
                 | Effect::Campaign { .. }
                 | Effect::HoldElections(_)
-                | Effect::Change(_)
-                | Effect::Answer(..)
-                | Effect::Report(_)
+                | Effect::ChangeMembership(_)
+                | Effect::Respond(..)
+                | Effect::Notify(_)
                 | Effect::Exit(_) => {}
             }
         }
@@ -226,7 +230,7 @@ fn step_claim_applied(bencher: Bencher<'_, '_>, tables: usize) {
     bencher
         .with_inputs(|| {
             let mut member = Member::follower(tables);
-            let view = member.view(Role::Leader, TERM, Some(ME));
+            let view = member.view(RaftRole::Leader, TERM, Some(ME));
             member.step(Event::Raft(view));
             member.step(member.acknowledgement());
             member.step(Event::Addresses(BTreeSet::from([parsed("192.168.77.10/32")])));
@@ -252,10 +256,10 @@ fn ledger_apply_failover(bencher: Bencher<'_, '_>, tables: usize) {
     let epoch = Epoch(257);
     let commands = [
         claim("az-b", Term(257), tables),
-        Command::Outcome { epoch, serial: 0, settled: routes(tables) },
-        Command::Moved {
+        LedgerCommand::Outcome { epoch, serial: 0, settled: routes(tables) },
+        LedgerCommand::Moved {
             epoch,
-            phases: vipd_engine::ledger::Phases::default(),
+            phases: vipd_engine::ledger::MovePhases::default(),
             total_us: 300_000,
             in_sync: true,
             request_ids: Vec::new(),
@@ -288,12 +292,12 @@ fn store_append_fdatasync(bencher: Bencher<'_, '_>, tables: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let fatal = Arc::new(|cause: &str| panic!("{cause}"));
     let mut store =
-        Store::open(&dir.path().join("data"), &parsed("edge"), &parsed("az-a"), fatal).expect("a store");
+        RaftStore::open(&dir.path().join("data"), &parsed("edge"), &parsed("az-a"), fatal).expect("a store");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut index = 0;
     bencher.bench_local(|| {
         let payload = EntryPayload::Normal(claim("az-a", TERM, tables));
-        let entry = Entry { log_id: LogId::new_term_index(TERM.0, index), payload };
+        let entry = RaftLogEntry { log_id: LogId::new_term_index(TERM.0, index), payload };
         index += 1;
         runtime.block_on(async {
             let (tx, rx) = TypeConfig::oneshot();

@@ -5,13 +5,13 @@
 //! accepts a value that it then cannot pass on.
 
 use vipd_config::Config;
-use vipd_config::bundle::{self, Bundle};
+use vipd_config::bundle::{self, InstallBundle};
 use vipd_engine::ledger::Ledger;
 use vipd_health as health;
 use vipd_net as net;
 use vipd_node::rpc;
 use vipd_raft as raft;
-use vipd_transport::tls::Identity;
+use vipd_transport::tls::CertificateIdentity;
 use vipd_vpc as vpc;
 
 /// A target's name, as in `tests/fuzz/fuzz_targets/`, and its function.
@@ -81,11 +81,12 @@ pub fn config(data: &[u8]) {
 /// bundle must yield a configuration that has only the bundle's values.
 pub fn bundle(data: &[u8]) {
     let sealed = bundle::seal(&String::from_utf8_lossy(data));
-    for read in [data, sealed.as_bytes()].into_iter().filter_map(|bytes| Bundle::read(bytes).ok()) {
+    for read in [data, sealed.as_bytes()].into_iter().filter_map(|bytes| InstallBundle::read(bytes).ok()) {
         assert!(
-            read.write().is_ok_and(|text| Bundle::read(text.as_bytes()).is_ok_and(|again| again == read))
+            read.write()
+                .is_ok_and(|text| InstallBundle::read(text.as_bytes()).is_ok_and(|again| again == read))
         );
-        let Bundle { blueprint, member, .. } = &read;
+        let InstallBundle { blueprint, member, .. } = &read;
         let has_more_keys =
             !blueprint.settings.is_empty() || blueprint.hosts.iter().any(|host| !host.only.is_empty());
         assert!(blueprint.check(member).is_ok_and(|config| {
@@ -103,7 +104,7 @@ pub fn haproxy(data: &[u8]) {
 
 /// Fuzzes the parser of `haproxy.cfg`, and what is derived from its sections.
 pub fn haproxy_cfg(data: &[u8]) {
-    let config = vipd_haproxy_cfg::Config::parse("haproxy.cfg", &String::from_utf8_lossy(data));
+    let config = vipd_haproxy_cfg::ParsedHaproxyCfg::parse("haproxy.cfg", &String::from_utf8_lossy(data));
     assert!(config.services().all(|frontend| !frontend.binds.is_empty()));
     assert!(config.check_intervals().failure.keys().all(|name| config.backend(name).is_some()));
 }
@@ -116,7 +117,7 @@ pub fn netlink(data: &[u8]) {
 /// Fuzzes the parser of identities. The input is tried both as a certificate and as a bare URI.
 pub fn certificate(data: &[u8]) {
     let text = std::str::from_utf8(data).unwrap_or_default();
-    for identity in [Identity::of_certificate(data), text.parse()].into_iter().flatten() {
+    for identity in [CertificateIdentity::of_certificate(data), text.parse()].into_iter().flatten() {
         assert_eq!(identity.to_string().parse(), Ok(identity));
     }
 }
@@ -129,7 +130,7 @@ pub fn ec2(data: &[u8]) {
 /// Checks that every past move can be shown.
 fn format_moves(ledger: &Ledger) {
     for each in &ledger.moves {
-        drop(rpc::status::a_move(each));
+        drop(rpc::status::move_to_proto(each));
     }
 }
 

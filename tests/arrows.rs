@@ -69,7 +69,9 @@ fn the_manifests_keep_their_limits() {
         let manifest: toml::Table = text_of(&path).parse().expect("TOML");
         let direct = manifest["dependencies"].as_table().expect("a table");
         let own = direct.keys().filter(|key| key.starts_with("vip"));
-        own.flat_map(|key| all_of(&key.replace("vipd-", "").replace("vipctl-", "vipctl/"))).chain(direct.keys().cloned()).collect()
+        own.flat_map(|key| all_of(&key.replace("vipd-", "").replace("vipctl-", "vipctl/")))
+            .chain(direct.keys().cloned())
+            .collect()
     }
     let pure = ["vipd-model", "jiff", "serde", "serde_json", "strum", "thiserror"].map(str::to_owned).into();
     assert_eq!(all_of("engine").difference(&pure).count(), 0, "{:?}", all_of("engine"));

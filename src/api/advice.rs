@@ -1,8 +1,8 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
-use super::problem::{Kind, Names, per_member};
+use super::problem::{NameList, ProblemKind, per_member};
 use crate::proto::{self, Problem};
-use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
+use vipd_model::{DiskProblem, ReleaseVersion, UPGRADE_ADVICE};
 
 /// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
 pub const NO_QUORUM: &str = "no majority: the routes stay as they are, and the VIP cannot fail over";
@@ -55,7 +55,7 @@ pub fn disk_remedy(problem: DiskProblem) -> &'static str {
 pub fn held(status: &proto::Status) -> Vec<Problem> {
     let paused = status.paused_since.as_ref().map(|since| {
         Problem::new(
-            Kind::Paused,
+            ProblemKind::Paused,
             format!("paused since {since}: the VIP moves only if its owner dies or stops"),
         )
         .with_remedy("vipctl resume")
@@ -66,7 +66,7 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
             format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
         let remedy =
             remedy.clone().unwrap_or_else(|| format!("vipctl transfer-leader --to {to} moves it now"));
-        Problem::new(Kind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
+        Problem::new(ProblemKind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
     });
     paused.into_iter().chain(waits).collect()
 }
@@ -76,8 +76,8 @@ pub fn lingering(status: &proto::Status) -> Vec<Problem> {
     per_member(&status.members, |m, _| {
         let name = &m.name;
         let summary = format!("{name} is a learner for {} s, and no change is under way", m.learner_for_s?);
-        let problem =
-            Problem::new(Kind::LearnerLingers, summary).with_remedy(format!("vipctl member promote {name}"));
+        let problem = Problem::new(ProblemKind::LearnerLingers, summary)
+            .with_remedy(format!("vipctl member promote {name}"));
         Some(problem.with_remark(format!(
             "after an interrupted vipctl member replace, repeat that instead. To give up: vipctl member remove {name}"
         )))
@@ -86,12 +86,12 @@ pub fn lingering(status: &proto::Status) -> Vec<Problem> {
 
 /// Builds the problem for a host on which two HAProxy processes are accepting clients. The older process usually has an
 /// outdated configuration.
-pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
+pub fn two_haproxys([older, newer]: [u32; 2], who: &NameList) -> Problem {
     let summary = format!(
         "two HAProxy processes share the clients on {who}: process {older} was not stopped when process {newer} started"
     );
     let remedy = format!("kill -USR1 {older} there stops the older one once its connections have ended");
-    Problem::new(Kind::SecondHaproxy, summary).with_remedy(remedy)
+    Problem::new(ProblemKind::SecondHaproxy, summary).with_remedy(remedy)
 }
 
 /// Reports the members whose version does not work in a cluster with this one.
@@ -100,11 +100,11 @@ pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
         let summary = format!(
             "{who} {} vipd {}, but vipd {} works only beside {} or newer, so moves may reset the open connections",
             who.pick("runs", "run"),
-            Release::too_old(&m.version)?,
+            ReleaseVersion::too_old(&m.version)?,
             env!("CARGO_PKG_VERSION"),
-            Release::PREVIOUS
+            ReleaseVersion::PREVIOUS
         );
-        Some(Problem::new(Kind::TooOld, summary).with_remedy(UPGRADE_ADVICE))
+        Some(Problem::new(ProblemKind::TooOld, summary).with_remedy(UPGRADE_ADVICE))
     })
 }
 
@@ -115,7 +115,7 @@ pub fn without_declared_parts(members: &[proto::Member]) -> Vec<Problem> {
         let has_reported = !m.version.is_empty();
         (is_declared && has_reported && m.declared.is_none() && !m.witness).then(|| {
             let summary = format!("in-service and returns ignore the declared ports and backends of {who}");
-            Problem::new(Kind::BackendUnchecked, summary)
+            Problem::new(ProblemKind::BackendUnchecked, summary)
                 .because("the report does not list them")
                 .with_remedy("declare fewer parts, so that their list fits into a report")
         })

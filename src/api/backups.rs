@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::problem::Names;
+use super::problem::NameList;
 use super::routes::key;
 use crate::proto;
 use vipd_model::RouteKey;
@@ -15,7 +15,7 @@ pub fn on_move(status: &proto::Status, from: &str, to: &str) -> Option<String> {
         Some(BTreeSet::from_iter(&backends.on_backups))
     };
     let worse = &on_backups(to)? - &on_backups(from).unwrap_or_default();
-    let names = Names::of(&worse);
+    let names = NameList::of(&worse);
     (!worse.is_empty()).then(|| {
         let (subject, run) = (names.pick("backend", "backends"), names.pick("runs", "run"));
         format!("{subject} {names} {run} on backup servers alone on {to}, but not on {from}")

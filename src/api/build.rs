@@ -8,7 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("vipd.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
-        .codec_path("crate::unpack::Bounded")
+        .codec_path("crate::unpack::BoundedCodec")
         .type_attribute(".vipd.v1", "#[derive(serde::Serialize)]")
         // In a sorted map the nodes always have the same order, so a message always has the same bytes.
         .btree_map(".vipd.v1.Membership.nodes")

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::Uri;
 
-use crate::problem::{Kind, Names};
+use crate::problem::{NameList, ProblemKind};
 use crate::proto::{self, Problem};
 use vipd_config::Config;
 use vipd_model::{cut, truncate};
@@ -22,7 +22,7 @@ const VALUE_MAX: usize = 100;
 
 /// The settings that must be equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Setting {
+pub enum SharedSetting {
     Vips,
     ElasticIps,
     Routing,
@@ -34,8 +34,8 @@ pub enum Setting {
 
 /// A configuration value that some members have and others lack.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Difference {
-    pub what: Setting,
+pub struct SettingDifference {
+    pub what: SharedSetting,
     value: String,
     with: Vec<String>,
     without: Vec<String>,
@@ -43,23 +43,25 @@ pub struct Difference {
     more: usize,
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for SettingDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (with, without) = (self.with.join(", "), self.without.join(", "));
         match self.what {
-            Setting::Vips => write!(f, "{} is in vip.addresses of {with}, not of {without}", self.value),
-            Setting::ElasticIps => {
+            SharedSetting::Vips => {
+                write!(f, "{} is in vip.addresses of {with}, not of {without}", self.value)
+            }
+            SharedSetting::ElasticIps => {
                 write!(f, "{} is in vip.elastic_ips of {with}, not of {without}", self.value)
             }
-            Setting::Routing => write!(
+            SharedSetting::Routing => write!(
                 f,
                 "the members' vip.routing differs, so the routing stays as it is: {} on {with}",
                 self.value
             ),
-            Setting::Tables => write!(f, "{} is in [aws] of {with}, not of {without}", self.value),
-            Setting::Timings => write!(f, "the members' timings differ: {} on {with}", self.value),
-            Setting::Policy => write!(f, "the members' [policy] differs: {} on {with}", self.value),
-            Setting::Health => {
+            SharedSetting::Tables => write!(f, "{} is in [aws] of {with}, not of {without}", self.value),
+            SharedSetting::Timings => write!(f, "the members' timings differ: {} on {with}", self.value),
+            SharedSetting::Policy => write!(f, "the members' [policy] differs: {} on {with}", self.value),
+            SharedSetting::Health => {
                 write!(f, "the members' [health] differs: {} on {with}, not on {without}", self.value)
             }
         }?;
@@ -67,17 +69,20 @@ impl fmt::Display for Difference {
     }
 }
 
-impl Difference {
+impl SettingDifference {
     /// What an operator must do to remove the difference.
     pub fn remedy(&self, is_set_up_by_init: bool) -> &'static str {
         match self.what {
             _ if is_set_up_by_init => {
                 "write the wanted value into group.toml, then run vipctl init and apply.sh"
             }
-            Setting::Tables | Setting::Routing | Setting::Policy | Setting::Health => {
+            SharedSetting::Tables
+            | SharedSetting::Routing
+            | SharedSetting::Policy
+            | SharedSetting::Health => {
                 "make it the same in every vipd.toml, then systemctl reload vipd there"
             }
-            Setting::Vips | Setting::ElasticIps | Setting::Timings => {
+            SharedSetting::Vips | SharedSetting::ElasticIps | SharedSetting::Timings => {
                 "make it the same in every vipd.toml, then systemctl restart vipd there, the owner last"
             }
         }
@@ -86,29 +91,29 @@ impl Difference {
 
 /// Compares the members' settings and returns the differences. Ignores members that have not sent a report, and
 /// the lists of a report that had no room for them.
-pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
+pub fn differences(members: &[proto::Member]) -> Vec<SettingDifference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.configured_vips.is_empty() || m.routing.is_some()).collect();
     let timings = |m: &proto::Member| vec![m.timings.clone()];
     let complete: Vec<_> = reported.iter().copied().filter(|m| !m.settings_cut).collect();
-    let mut all = of(Setting::Vips, &complete, |m| m.configured_vips.clone());
-    all.extend(of(Setting::Tables, &complete, |m| {
+    let mut all = of(SharedSetting::Vips, &complete, |m| m.configured_vips.clone());
+    all.extend(of(SharedSetting::Tables, &complete, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
     // A witness needs neither `vip.elastic_ips` nor `vip.routing`.
     let serving: Vec<_> = reported.iter().copied().filter(|m| !m.witness).collect();
-    all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
-    all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
-    all.extend(of(Setting::Timings, &reported, timings));
-    all.extend(of(Setting::Policy, &reported, |m| policy(m).collect()));
+    all.extend(of(SharedSetting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
+    all.extend(of(SharedSetting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
+    all.extend(of(SharedSetting::Timings, &reported, timings));
+    all.extend(of(SharedSetting::Policy, &reported, |m| policy(m).collect()));
     all
 }
 
 /// Returns the differences in `[health]`. They may be intentional, so they do not affect the cluster's state.
-pub fn health_differences(members: &[proto::Member]) -> Vec<Difference> {
+pub fn health_differences(members: &[proto::Member]) -> Vec<SettingDifference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.witness && !m.settings_cut && !m.configured_health.is_empty()).collect();
-    of(Setting::Health, &reported, |m| m.configured_health.clone())
+    of(SharedSetting::Health, &reported, |m| m.configured_health.clone())
 }
 
 /// Warns if the members trust different CAs. That is normal only while a CA is being replaced.
@@ -123,13 +128,13 @@ pub fn differing_cas(members: &[proto::Member]) -> Option<Problem> {
     if others.is_empty() {
         return None;
     }
-    let odd = Names::of(others.concat());
+    let odd = NameList::of(others.concat());
     let summary = format!(
         "{odd} {} other CAs than {}, so a certificate may work on only some of the members",
         odd.pick("trusts", "trust"),
-        Names::of(most)
+        NameList::of(most)
     );
-    let problem = Problem::new(Kind::CasDiffer, summary)
+    let problem = Problem::new(ProblemKind::CasDiffer, summary)
         .of_members(others.concat())
         .with_remedy("put the same CAs into tls.ca on every member; vipctl certs show FILE lists them")
         .with_remark("the difference is expected during the steps of MAINTENANCE.md, \"Replace the CA\"");
@@ -178,10 +183,10 @@ fn policy(m: &proto::Member) -> impl Iterator<Item = String> {
 }
 
 fn of(
-    what: Setting,
+    what: SharedSetting,
     members: &[&proto::Member],
     values: impl Fn(&proto::Member) -> Vec<String>,
-) -> Vec<Difference> {
+) -> Vec<SettingDifference> {
     let mut by_value: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for member in members {
         for value in values(member) {
@@ -196,7 +201,7 @@ fn of(
     let more = by_value.len().saturating_sub(NAMED_MAX);
     let named = by_value.iter().take(NAMED_MAX);
     let mut all: Vec<_> = named
-        .map(|(value, has)| Difference {
+        .map(|(value, has)| SettingDifference {
             what,
             value: cut(value, VALUE_MAX),
             with: names(has, true),

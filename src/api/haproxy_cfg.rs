@@ -1,6 +1,6 @@
 //! The warnings about the members' `haproxy.cfg`. No decision reads them.
 
-use crate::problem::{Kind, Names, per_member};
+use crate::problem::{NameList, ProblemKind, per_member};
 use crate::proto::{Member, Problem};
 
 /// What follows if HAProxy does not run its files, and the remedy.
@@ -31,12 +31,13 @@ pub fn problems(members: &[Member]) -> Vec<Problem> {
     all
 }
 
-fn unloaded(member: &Member, who: &Names) -> Option<Problem> {
+fn unloaded(member: &Member, who: &NameList) -> Option<Problem> {
     let cfg = member.haproxy_cfg.as_ref()?;
     if !member.reachable || cfg.loaded != Some(false) {
         return None;
     }
-    let problem = Problem::new(Kind::HaproxyCfgUnloaded, format!("HAProxy on {who} does not run its files"));
+    let problem =
+        Problem::new(ProblemKind::HaproxyCfgUnloaded, format!("HAProxy on {who} does not run its files"));
     Some(problem.because(&changed(&cfg.changed)).with_remedy(RELOAD).with_remark(MAY_NOT_START))
 }
 
@@ -52,10 +53,10 @@ fn odd_one_out(members: &[Member]) -> Option<Problem> {
         count >= 2 && count + 1 == all.len()
     })?;
     let (odd, _) = all.iter().find(|(_, checksum)| *checksum != usual)?;
-    let others = Names::of(all.iter().map(|(name, _)| name).filter(|name| *name != odd));
+    let others = NameList::of(all.iter().map(|(name, _)| name).filter(|name| *name != odd));
     let summary =
         format!("{odd} has another haproxy.cfg than {others}, so a move may change what clients get");
-    let problem = Problem::new(Kind::HaproxyCfgDiffers, summary)
+    let problem = Problem::new(ProblemKind::HaproxyCfgDiffers, summary)
         .of_members([odd])
         .with_remedy("give every member the current file: vipctl rollout haproxy FILE")
         .with_remark("the difference is expected during a rollout");
@@ -65,7 +66,7 @@ fn odd_one_out(members: &[Member]) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::problem::Severity;
+    use crate::problem::ProblemSeverity;
     use crate::proto::HaproxyCfg;
 
     /// Each letter is a member's checksum. `w` is a witness, `?` does not know its files, and `o` has not reported.
@@ -89,7 +90,7 @@ mod tests {
             let [problem] = &problems(&members(letters))[..] else { panic!("{letters}") };
             assert_eq!(
                 (&problem.members[..], problem.severity()),
-                (&[odd.to_owned()][..], Severity::Warning)
+                (&[odd.to_owned()][..], ProblemSeverity::Warning)
             );
         }
         for letters in
@@ -107,7 +108,7 @@ mod tests {
         }
         members[0].reachable = false;
         let [problem] = &problems(&members)[..] else { panic!("not one problem") };
-        assert_eq!(problem.severity(), Severity::Warning);
+        assert_eq!(problem.severity(), ProblemSeverity::Warning);
         assert_eq!(
             problem.statement(),
             "HAProxy on 1 and 2 does not run its files: /a.cfg has changed since its process started"

@@ -7,13 +7,13 @@ use strum::VariantArray as _;
 
 use crate::proto::{self, Problem};
 use crate::words::words;
-use vipd_model::route::Explanation;
+use vipd_model::route::ErrorExplanation;
 
 words! {
     /// The kinds of problem, in the order in which `status` lists them. Current outages come first, followed by risks
     /// to the next failover. Do not rename them: scripts read them from each problem's `key` in the JSON.
     #[derive(PartialOrd, Ord, strum::VariantArray)]
-    Kind {
+    ProblemKind {
         NotServed,
         MaybeNotServed,
         Removed,
@@ -85,16 +85,16 @@ words! {
 words! {
     /// An error makes the cluster `degraded`, but a notice does not. Errors and notices are both listed in `problems`,
     /// and are printed with a leading `!`.
-    Severity { Error, Warning, #[default] Notice }
+    ProblemSeverity { Error, Warning, #[default] Notice }
 }
 
-impl Kind {
+impl ProblemKind {
     /// The kinds that make the cluster `degraded`.
     pub fn errors() -> impl Iterator<Item = Self> {
-        Self::VARIANTS.iter().copied().filter(|kind| kind.severity() == Severity::Error)
+        Self::VARIANTS.iter().copied().filter(|kind| kind.severity() == ProblemSeverity::Error)
     }
 
-    fn severity(self) -> Severity {
+    fn severity(self) -> ProblemSeverity {
         match self {
             Self::Paused
             | Self::UnmanagedTable
@@ -105,7 +105,7 @@ impl Kind {
             | Self::SlowLink
             | Self::CertificateExpires
             | Self::OwnViewOnly
-            | Self::Other => Severity::Notice,
+            | Self::Other => ProblemSeverity::Notice,
             Self::ClientsStay
             | Self::HostNotice
             | Self::ProxiesDown
@@ -128,8 +128,8 @@ impl Kind {
             | Self::NoMetrics
             | Self::NoticesUnread
             | Self::HaproxyCfgUnloaded
-            | Self::HaproxyCfgDiffers => Severity::Warning,
-            _ => Severity::Error,
+            | Self::HaproxyCfgDiffers => ProblemSeverity::Warning,
+            _ => ProblemSeverity::Error,
         }
     }
 }
@@ -142,7 +142,7 @@ const QUOTE_MAX: usize = 700;
 const NAMED_MAX: usize = 8;
 
 impl Problem {
-    pub fn new(kind: Kind, summary: impl Into<String>) -> Self {
+    pub fn new(kind: ProblemKind, summary: impl Into<String>) -> Self {
         Self {
             key: kind.into(),
             severity: kind.severity().into(),
@@ -157,7 +157,7 @@ impl Problem {
     }
 
     /// Sets the problem's cause and reason from `error`. If `error` has a remedy, that replaces the problem's.
-    pub fn because_of(self, error: &Explanation) -> Self {
+    pub fn because_of(self, error: &ErrorExplanation) -> Self {
         let cause = quote(&error.cause);
         if error.remedy.is_empty() {
             // A long report has only the whole text, whose advice is at the end.
@@ -193,20 +193,20 @@ impl Problem {
     }
 
     pub fn of_members(self, members: impl IntoIterator<Item = impl ToString>) -> Self {
-        Self { members: Names::of(members).0, ..self }
+        Self { members: NameList::of(members).0, ..self }
     }
 
     /// Sets the affected resources. The problem's reason and remedy should refer to the first resource.
     pub fn of_resources(self, resources: impl IntoIterator<Item = impl ToString>) -> Self {
-        Self { resources: Names::of(resources).0, ..self }
+        Self { resources: NameList::of(resources).0, ..self }
     }
 
-    pub fn kind(&self) -> Kind {
-        Kind::of(&self.key)
+    pub fn kind(&self) -> ProblemKind {
+        ProblemKind::of(&self.key)
     }
 
-    pub fn severity(&self) -> Severity {
-        Severity::of(&self.severity)
+    pub fn severity(&self) -> ProblemSeverity {
+        ProblemSeverity::of(&self.severity)
     }
 
     /// Formats the problem as `summary: reason`.
@@ -228,7 +228,7 @@ impl Problem {
             [first, others @ ..]
                 if others.iter().any(|id| !advice.contains(id)) && advice.contains(first) =>
             {
-                format!("{advice}; likewise for {}", Names::of(others))
+                format!("{advice}; likewise for {}", NameList::of(others))
             }
             _ => advice.to_owned(),
         }
@@ -274,9 +274,9 @@ fn shorten(text: &str, bytes: usize) -> String {
 
 /// A list of member names or table ids, displayed as `az-a, az-b and az-c`.
 #[derive(Default, Debug)]
-pub struct Names(Vec<String>);
+pub struct NameList(Vec<String>);
 
-impl Names {
+impl NameList {
     pub fn of(names: impl IntoIterator<Item = impl ToString>) -> Self {
         Self(names.into_iter().map(|name| name.to_string()).collect())
     }
@@ -296,7 +296,7 @@ impl Names {
     }
 }
 
-impl fmt::Display for Names {
+impl fmt::Display for NameList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((named, more)) = self.0.split_at_checked(NAMED_MAX).filter(|(_, more)| !more.is_empty()) {
             return write!(f, "{} and {} more", named.join(", "), more.len());
@@ -312,25 +312,25 @@ impl fmt::Display for Names {
 /// Lists up to `max` items with commas, and counts the rest: `80, 443 and 2 more`.
 pub fn first_few(items: impl ExactSizeIterator<Item = impl ToString>, max: usize) -> String {
     let more = items.len().saturating_sub(max);
-    let named = Names::of(items.take(max)).0.join(", ");
+    let named = NameList::of(items.take(max)).0.join(", ");
     if more > 0 { format!("{named} and {more} more") } else { named }
 }
 
 /// A member, in any form that has its name.
-pub trait Named {
+pub trait NamedMember {
     fn name(&self) -> &str;
 }
 
-impl Named for proto::Member {
+impl NamedMember for proto::Member {
     fn name(&self) -> &str {
         &self.name
     }
 }
 
 /// Runs `detect` on each member, and merges the problems that differ only in the member's name.
-pub fn per_member<'a, M: Named + 'a>(
+pub fn per_member<'a, M: NamedMember + 'a>(
     members: impl IntoIterator<Item = &'a M>,
-    detect: impl Fn(&M, &Names) -> Option<Problem>,
+    detect: impl Fn(&M, &NameList) -> Option<Problem>,
 ) -> Vec<Problem> {
     let found = per_cause(members, M::name, detect);
     found.into_iter().map(|(problem, who)| problem.of_members(who.0)).collect()
@@ -340,12 +340,12 @@ pub fn per_member<'a, M: Named + 'a>(
 pub fn per_resource<'a, T>(
     resources: impl IntoIterator<Item = &'a T>,
     id_of: impl Fn(&T) -> &str,
-    detect: impl Fn(&T, &Names) -> Option<Problem>,
+    detect: impl Fn(&T, &NameList) -> Option<Problem>,
 ) -> Vec<Problem>
 where
     T: 'a,
 {
-    let detect = |resource: &T, ids: &Names| Some(detect(resource, ids)?.of_resources([id_of(resource)]));
+    let detect = |resource: &T, ids: &NameList| Some(detect(resource, ids)?.of_resources([id_of(resource)]));
     let found = per_cause(resources, &id_of, detect);
     found.into_iter().map(|(problem, ids)| problem.of_resources(ids.0)).collect()
 }
@@ -353,15 +353,15 @@ where
 fn per_cause<'a, T: 'a>(
     subjects: impl IntoIterator<Item = &'a T>,
     name_of: impl Fn(&T) -> &str,
-    detect: impl Fn(&T, &Names) -> Option<Problem>,
-) -> Vec<(Problem, Names)> {
-    let mut causes: Vec<(Problem, &T, Names)> = Vec::new();
+    detect: impl Fn(&T, &NameList) -> Option<Problem>,
+) -> Vec<(Problem, NameList)> {
+    let mut causes: Vec<(Problem, &T, NameList)> = Vec::new();
     for subject in subjects {
-        let Some(nameless) = detect(subject, &Names::default()) else { continue };
+        let Some(nameless) = detect(subject, &NameList::default()) else { continue };
         let name = name_of(subject);
         match causes.iter_mut().find(|(cause, ..)| cause.can_share_a_line(&nameless)) {
             Some((.., names)) => names.0.push(name.to_owned()),
-            None => causes.push((nameless, subject, Names::of([name]))),
+            None => causes.push((nameless, subject, NameList::of([name]))),
         }
     }
     causes.into_iter().filter_map(|(_, first, names)| Some((detect(first, &names)?, names))).collect()
@@ -373,8 +373,8 @@ impl proto::Status {
         problem.repeats_cause =
             self.problem_details.iter().any(|earlier| earlier.shares_cause_with(&problem));
         let lines = match problem.severity() {
-            Severity::Error | Severity::Notice => &mut self.problems,
-            Severity::Warning => &mut self.warnings,
+            ProblemSeverity::Error | ProblemSeverity::Notice => &mut self.problems,
+            ProblemSeverity::Warning => &mut self.warnings,
         };
         let line = problem.line();
         if !lines.contains(&line) {

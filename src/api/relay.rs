@@ -1,6 +1,6 @@
 //! What a status says about forwarding, and about the connections that the next planned move would reset.
 
-use super::problem::{Kind, per_member};
+use super::problem::{ProblemKind, per_member};
 use crate::proto::{self, Problem};
 
 /// Returns the possible targets of a planned move. Each target is paired with the reason why a move to it would reset
@@ -42,7 +42,7 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
             None => format!("{} serves them itself until the routes have changed", member.name),
         };
         let summary = format!("the clients that {} forwarded got no response; {result}", member.name);
-        Problem::new(Kind::ForwardingFails, summary).of_members([&member.name]).with_remedy(
+        Problem::new(ProblemKind::ForwardingFails, summary).of_members([&member.name]).with_remedy(
             "allow the members' outbound packets to the clients (REQUIREMENTS.md, \"Security groups\")",
         )
     })
@@ -66,9 +66,11 @@ pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Probl
             "no packet gets through the tunnel between {} and {}, so a move between them resets the open connections",
             one.name, other.name
         );
-        Problem::new(Kind::TunnelBroken, summary).of_members([&one.name, &other.name]).with_remedy(format!(
-            "open UDP {port} between the members, and allow outbound packets on the interface vipd{port}"
-        ))
+        Problem::new(ProblemKind::TunnelBroken, summary).of_members([&one.name, &other.name]).with_remedy(
+            format!(
+                "open UDP {port} between the members, and allow outbound packets on the interface vipd{port}"
+            ),
+        )
     };
     broken.map(said).collect()
 }
@@ -87,6 +89,6 @@ fn lost_connections(members: &[proto::Member], owner: Option<&str>) -> Vec<Probl
     let targets = targets(members).filter(|(_, why)| !why.is_empty() && has_relay(members, owner));
     per_member(targets.map(|(member, _)| member), |member, who| {
         let summary = format!("a planned move to {who} resets the open connections");
-        Some(Problem::new(Kind::MoveResets, summary).because(member.resets_connections.as_deref()?))
+        Some(Problem::new(ProblemKind::MoveResets, summary).because(member.resets_connections.as_deref()?))
     })
 }

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Declared, DeclaredPart, Disk, Health, Lack, Part, PartState};
+use vipd_model::{
+    DeclaredService, DeclaredServicePart, DiskMeasurements, Health, PartFault, ServicePart, ServicePartState,
+};
 
 /// How many declared ports get an entry of their own. An entry takes six times the space of a number.
 const PORT_ENTRIES_MAX: usize = 64;
 
 const BACKEND: &str = "backend";
 
-const EMPTY: PartState = PartState::Lacking(Lack::Empty);
-const MISSING: PartState = PartState::Lacking(Lack::Missing);
+const EMPTY: ServicePartState = ServicePartState::Lacking(PartFault::Empty);
+const MISSING: ServicePartState = ServicePartState::Lacking(PartFault::Missing);
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -40,21 +42,21 @@ impl proto::DeclaredPart {
         self.kind == BACKEND
     }
 
-    pub fn state(&self) -> PartState {
-        match PartState::of_word(&self.state) {
+    pub fn state(&self) -> ServicePartState {
+        match ServicePartState::of_word(&self.state) {
             MISSING if self.has_servers == Some(false) => EMPTY,
             state => state,
         }
     }
 }
 
-pub fn declared(declared: &Declared) -> proto::Declared {
-    let entry = |entry: &DeclaredPart| {
+pub fn declared(declared: &DeclaredService) -> proto::Declared {
+    let entry = |entry: &DeclaredServicePart| {
         let (kind, name) = match &entry.part {
-            Part::Port(port) => ("port", port.to_string()),
-            Part::Backend(name) => (BACKEND, name.clone()),
-            Part::Vip(vip) => ("vip", vip.to_string()),
-            Part::ElasticIps => ("elastic-ips", String::new()),
+            ServicePart::Port(port) => ("port", port.to_string()),
+            ServicePart::Backend(name) => (BACKEND, name.clone()),
+            ServicePart::Vip(vip) => ("vip", vip.to_string()),
+            ServicePart::ElasticIps => ("elastic-ips", String::new()),
         };
         // The reports and the JSON output have no word for an empty backend. `has_servers` tells it from a missing one.
         let state = if entry.state == EMPTY { MISSING } else { entry.state };
@@ -72,7 +74,7 @@ pub fn declared(declared: &Declared) -> proto::Declared {
     // The ports come first in the list.
     for (place, own) in declared.iter().enumerate() {
         match own.part {
-            Part::Port(port) if place >= PORT_ENTRIES_MAX => {
+            ServicePart::Port(port) if place >= PORT_ENTRIES_MAX => {
                 more_ports.entry((own.state.into_str(), own.is_expected)).or_default().push(port.into());
             }
             _ => parts.push(entry(own)),
@@ -87,17 +89,17 @@ pub fn declared(declared: &Declared) -> proto::Declared {
 }
 
 /// Reads the declared parts from a report. Skips the kinds that this version does not know.
-pub fn read_declared(member: &proto::Member) -> Declared {
-    let Some(list) = &member.declared else { return Declared::default() };
+pub fn read_declared(member: &proto::Member) -> DeclaredService {
+    let Some(list) = &member.declared else { return DeclaredService::default() };
     let read = |entry: &proto::DeclaredPart| {
         let part = match entry.kind.as_str() {
-            "port" => Part::Port(entry.name.parse().ok()?),
-            BACKEND => Part::Backend(entry.name.clone()),
-            "vip" => Part::Vip(entry.name.parse().ok()?),
-            "elastic-ips" => Part::ElasticIps,
+            "port" => ServicePart::Port(entry.name.parse().ok()?),
+            BACKEND => ServicePart::Backend(entry.name.clone()),
+            "vip" => ServicePart::Vip(entry.name.parse().ok()?),
+            "elastic-ips" => ServicePart::ElasticIps,
             _ => return None,
         };
-        Some(DeclaredPart {
+        Some(DeclaredServicePart {
             part,
             state: entry.state(),
             is_expected: entry.expected,
@@ -105,19 +107,19 @@ pub fn read_declared(member: &proto::Member) -> Declared {
         })
     };
     let more_ports = list.more_ports.iter().flat_map(|group| {
-        let state = PartState::of_word(&group.state);
+        let state = ServicePartState::of_word(&group.state);
         let ports = group.ports.iter().filter_map(|port| u16::try_from(*port).ok());
-        ports.map(move |port| DeclaredPart {
+        ports.map(move |port| DeclaredServicePart {
             is_expected: group.expected,
-            ..DeclaredPart::new(Part::Port(port), state)
+            ..DeclaredServicePart::new(ServicePart::Port(port), state)
         })
     });
     list.parts.iter().filter_map(read).chain(more_ports).collect()
 }
 
 /// Reads the state of the disk from a report. Returns `None` for a member that has not reported.
-pub fn read_disk(member: &proto::Member) -> Option<Disk> {
-    Some(Disk {
+pub fn read_disk(member: &proto::Member) -> Option<DiskMeasurements> {
+    Some(DiskMeasurements {
         sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),
         pending: Duration::from_millis(member.disk_pending_ms.unwrap_or_default()),
         free_bytes: member.disk_free_bytes,
@@ -133,12 +135,21 @@ mod tests {
     #[test]
     fn a_thousand_ports_fit_into_a_report() {
         let port = |port: u16| {
-            let state = if port == 999 { PartState::Lacking(Lack::Unbound) } else { PartState::Served };
-            DeclaredPart { is_expected: port > 5, ..DeclaredPart::new(Part::Port(port), state) }
+            let state = if port == 999 {
+                ServicePartState::Lacking(PartFault::Unbound)
+            } else {
+                ServicePartState::Served
+            };
+            DeclaredServicePart {
+                is_expected: port > 5,
+                ..DeclaredServicePart::new(ServicePart::Port(port), state)
+            }
         };
-        let backend = DeclaredPart::new(Part::Backend("shop".into()), EMPTY);
-        let list: Declared =
-            (1..=1000).map(port).chain([DeclaredPart { has_servers: Some(false), ..backend }]).collect();
+        let backend = DeclaredServicePart::new(ServicePart::Backend("shop".into()), EMPTY);
+        let list: DeclaredService = (1..=1000)
+            .map(port)
+            .chain([DeclaredServicePart { has_servers: Some(false), ..backend }])
+            .collect();
         let report = proto::Member { declared: Some(declared(&list)), ..proto::Member::default() };
         assert_eq!(read_declared(&report), list);
         assert_eq!(declared(&list).parts.last().unwrap().state, "missing");

@@ -1,21 +1,21 @@
 //! What a status says about the routes and the Elastic IPs.
 
-use super::problem::{Kind, Names, per_resource};
+use super::problem::{NameList, ProblemKind, per_resource};
 use super::words::RouteState;
 use crate::proto::{self, Problem};
 use vipd_model::route::create_command;
-use vipd_model::{RouteKey, Routing};
+use vipd_model::{RouteKey, RoutingMode};
 
 pub fn no_routes(status: &proto::Status) -> Option<Problem> {
     status.vips.iter().all(|vip| vip.routes.is_empty()).then(|| {
-        Problem::new(Kind::NoRoutes, "no route is managed")
+        Problem::new(ProblemKind::NoRoutes, "no route is managed")
             .with_remedy("check aws.route_tables and aws.route_table_tag")
     })
 }
 
 /// Reports routes that are missing, point at the wrong target, or have not been read.
 pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
-    let problem = |vip: &proto::VipRoutes, route: &proto::Route, tables: &Names| {
+    let problem = |vip: &proto::VipRoutes, route: &proto::Route, tables: &NameList| {
         let subject = in_words(vip, tables);
         let target = format!("{} ({})", route.target.as_deref().unwrap_or("nothing"), route.state);
         let summary = match route.outdated_read_ms {
@@ -24,17 +24,19 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
         };
         let problem = match route.state() {
             RouteState::Unknown => {
-                Problem::new(Kind::RouteUnread, format!("vipd has not read where {subject} points"))
+                Problem::new(ProblemKind::RouteUnread, format!("vipd has not read where {subject} points"))
             }
             // Advise creating the route only for an overlay address. vipd associates an Elastic IP by itself.
-            RouteState::Missing if vip.allocation.is_none() => Problem::new(Kind::RouteMissing, summary)
-                .because(MISSING)
-                .with_remedy(how_to_create(status, vip, route)),
-            _ => Problem::new(Kind::RouteWrong, summary),
+            RouteState::Missing if vip.allocation.is_none() => {
+                Problem::new(ProblemKind::RouteMissing, summary)
+                    .because(MISSING)
+                    .with_remedy(how_to_create(status, vip, route))
+            }
+            _ => Problem::new(ProblemKind::RouteWrong, summary),
         };
         let problem =
             if route.error.is_empty() { problem } else { problem.because_of(&route.explain_error()) };
-        if problem.kind() == Kind::RouteMissing && status.set_up_by_init {
+        if problem.kind() == ProblemKind::RouteMissing && status.set_up_by_init {
             return problem.first(CREATE_BY_SCRIPT);
         }
         problem
@@ -57,10 +59,10 @@ fn leftover_tables(status: &proto::Status) -> Option<Problem> {
     let vip = status.vips.first()?;
     let ids: Vec<&String> =
         vip.routes.iter().filter(|route| is_leftover(vip, route)).map(|route| &route.route_table).collect();
-    let tables = Names::of(&ids);
+    let tables = NameList::of(&ids);
     let summary = format!("{tables} {} not exist in this region and account", tables.pick("does", "do"));
     (!ids.is_empty()).then(|| {
-        Problem::new(Kind::TableAbsent, summary)
+        Problem::new(ProblemKind::TableAbsent, summary)
             .of_resources(ids)
             .with_remedy("correct aws.route_tables")
             .with_remark("if an id is mistyped, the clients of the intended table do not follow a move")
@@ -109,7 +111,7 @@ pub fn crossing(status: &proto::Status, chosen: impl Fn(&proto::Route) -> bool) 
                         .to_owned(),
                 ),
             };
-            Some(Problem::new(Kind::CrossesZones, summary).of_members([member]).with_remedy(remedy))
+            Some(Problem::new(ProblemKind::CrossesZones, summary).of_members([member]).with_remedy(remedy))
         },
     )
 }
@@ -124,7 +126,7 @@ pub fn key(vip: &proto::VipRoutes, route: &proto::Route) -> Option<RouteKey> {
 
 /// Describes a VIP's routes for a message, for example `192.168.77.10/32 in rtb-0a and rtb-0b` or
 /// `the Elastic IP 203.0.113.10/32 (eipalloc-01)`.
-pub fn in_words(vip: &proto::VipRoutes, tables: &Names) -> String {
+pub fn in_words(vip: &proto::VipRoutes, tables: &NameList) -> String {
     match &vip.allocation {
         Some(allocation) if *allocation == vip.address => format!("the Elastic IP {allocation}"),
         Some(allocation) => format!("the Elastic IP {} ({allocation})", vip.address),
@@ -148,5 +150,5 @@ pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> 
 }
 
 pub fn is_zonal(status: &proto::Status) -> bool {
-    status.routing.parse() == Ok(Routing::Zonal)
+    status.routing.parse() == Ok(RoutingMode::Zonal)
 }

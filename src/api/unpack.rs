@@ -26,31 +26,31 @@ const SHORT_MAX_BYTES: usize = 64 * 1024;
 const FIELDS_MAX: usize = 6 * MAX_ENTRIES;
 
 /// Lists the nested messages whose fields also count towards the limit. Each pair holds the field number of a nested
-/// message and its `Shape`.
-struct Shape(&'static [(u32, Shape)]);
+/// message and its `MessageShape`.
+struct MessageShape(&'static [(u32, MessageShape)]);
 
-const MEMBERSHIP: Shape = FLAT;
-const ENTRY: Shape = Shape(&[(4, MEMBERSHIP)]);
-const APPEND: Shape = Shape(&[(4, ENTRY)]);
-const SNAPSHOT: Shape = Shape(&[(5, MEMBERSHIP)]);
+const MEMBERSHIP: MessageShape = FLAT;
+const ENTRY: MessageShape = MessageShape(&[(4, MEMBERSHIP)]);
+const APPEND: MessageShape = MessageShape(&[(4, ENTRY)]);
+const SNAPSHOT: MessageShape = MessageShape(&[(5, MEMBERSHIP)]);
 
 /// The shape of the leader's response to a delegated operator request. Every nested list counts towards the field
 /// limit. Lists occur in the status (members, routes, last move, problems), and in the transfer, orders, findings,
 /// revocation list, timeline and members responses.
-const ANSWER: Shape = Shape(&[
-    (1, Shape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
-    (2, Shape(&[(1, FLAT)])),
-    (4, Shape(&[(4, FLAT)])),
-    (20, Shape(&[(3, FLAT)])),
+const ANSWER: MessageShape = MessageShape(&[
+    (1, MessageShape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
+    (2, MessageShape(&[(1, FLAT)])),
+    (4, MessageShape(&[(4, FLAT)])),
+    (20, MessageShape(&[(3, FLAT)])),
     (22, FLAT),
     (24, FLAT),
-    (40, Shape(&[(1, MEMBER), (4, FLAT)])),
+    (40, MessageShape(&[(1, MEMBER), (4, FLAT)])),
 ]);
-const MEMBER: Shape = Shape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
-const FLAT: Shape = Shape(&[]);
+const MEMBER: MessageShape = MessageShape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
+const FLAT: MessageShape = MessageShape(&[]);
 
 /// Subtracts the number of fields in a message from the budget `left`. Returns false if the budget is exceeded.
-fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool, DecodeError> {
+fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &MessageShape) -> Result<bool, DecodeError> {
     while bytes.has_remaining() {
         let Some(less) = left.checked_sub(1) else { return Ok(false) };
         *left = less;
@@ -113,15 +113,15 @@ fn is_told_to_persons(kind: TypeId) -> bool {
 
 /// A protobuf codec that enforces these limits. `build.rs` configures every gRPC service to use it.
 #[derive(Debug)]
-pub struct Bounded<T, U>(ProstCodec<T, U>);
+pub struct BoundedCodec<T, U>(ProstCodec<T, U>);
 
-impl<T, U> Default for Bounded<T, U> {
+impl<T, U> Default for BoundedCodec<T, U> {
     fn default() -> Self {
         Self(ProstCodec::default())
     }
 }
 
-impl<T: Message + 'static, U: Message + Default + 'static> Codec for Bounded<T, U> {
+impl<T: Message + 'static, U: Message + Default + 'static> Codec for BoundedCodec<T, U> {
     type Encode = T;
     type Decode = U;
     type Encoder = ProstEncoder<T>;
@@ -236,7 +236,7 @@ mod tests {
         }
 
         /// Asserts that `shape` names exactly those fields of the message `name` that contain a list at any depth.
-        fn assert_shape_matches(&self, name: &str, shape: &Shape) {
+        fn assert_shape_matches(&self, name: &str, shape: &MessageShape) {
             let fields = &self.0[name].field;
             for field in fields {
                 let inner = shape.0.iter().find(|(tag, _)| i32::try_from(*tag) == Ok(field.number()));

@@ -48,7 +48,7 @@ words! {
 
 words! {
     /// Why an operator's request has failed.
-    FailureKind { Usage, NoQuorum, Refused, #[default] Failed }
+    AdminFailureKind { Usage, NoQuorum, Refused, #[default] Failed }
 }
 
 /// The `kind` of a history entry that moves routes between members without changing the owner.
@@ -81,8 +81,8 @@ impl proto::Route {
 }
 
 impl proto::Failure {
-    pub fn kind(&self) -> FailureKind {
-        FailureKind::of(&self.kind)
+    pub fn kind(&self) -> AdminFailureKind {
+        AdminFailureKind::of(&self.kind)
     }
 }
 

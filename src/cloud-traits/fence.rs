@@ -16,21 +16,21 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct AttemptFence {
     permit: Permit,
     gate: Arc<Gate>,
-    stage: Mutex<Stage>,
+    stage: Mutex<AttemptProgress>,
 }
 
 #[derive(Debug, Default)]
-struct Stage {
+struct AttemptProgress {
     /// A part of the body was passed to the HTTP client.
-    left: bool,
+    has_sent: bool,
     /// The attempt has ended, so no more bytes may be sent.
-    over: bool,
+    has_ended: bool,
 }
 
 /// The error returned if the HTTP client polls the request body after the attempt has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the attempt is over")]
-pub struct Over;
+pub struct AttemptEndedError;
 
 impl AttemptFence {
     pub fn new(permit: Permit, gate: Arc<Gate>) -> Self {
@@ -40,20 +40,20 @@ impl AttemptFence {
     /// Checks whether more bytes may be passed to the HTTP client. On an error, the caller must not send them.
     pub fn pass(&self) -> Result<(), BoxError> {
         let mut stage = self.stage.lock();
-        if stage.over {
-            return Err(Over.into());
+        if stage.has_ended {
+            return Err(AttemptEndedError.into());
         }
         if !mutant::on(Mutant::BodyCheck) {
             self.gate.check(&self.permit, clock::now())?;
         }
-        stage.left = true;
+        stage.has_sent = true;
         Ok(())
     }
 
     /// Ends the attempt, so that no more bytes can be sent. Returns true if nothing was sent at all.
     pub fn shut(&self) -> bool {
         let mut stage = self.stage.lock();
-        stage.over = true;
-        !stage.left
+        stage.has_ended = true;
+        !stage.has_sent
     }
 }

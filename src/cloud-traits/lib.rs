@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::EniId;
-use vipd_model::route::{CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap};
+use vipd_model::route::{CloudError, Ec2RequestStamp, ObservedRoutes, RouteSwap, SubnetZones, SwapOutcome};
 
 /// The interface to the cloud.
 pub trait Cloud: Send + Sync + 'static {
@@ -23,15 +23,27 @@ pub trait Cloud: Send + Sync + 'static {
     fn read_routes(
         &self,
         interfaces: &[EniId],
-        stamp: Stamp,
+        stamp: Ec2RequestStamp,
     ) -> impl Future<Output = Result<ObservedRoutes, CloudError>> + Send;
 
     /// Reads the zones of each table's subnets. The caller decides whether to retry after an error.
-    fn read_zones(&self, stamp: Stamp) -> impl Future<Output = Result<SubnetZones, CloudError>> + Send;
+    fn read_zones(
+        &self,
+        stamp: Ec2RequestStamp,
+    ) -> impl Future<Output = Result<SubnetZones, CloudError>> + Send;
 
     /// Makes one attempt to change a route. Checks `permit` against `gate` each time bytes are about to be sent.
-    fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> impl Future<Output = Outcome> + Send;
+    fn swap(
+        &self,
+        swap: RouteSwap,
+        permit: Permit,
+        gate: Arc<Gate>,
+    ) -> impl Future<Output = SwapOutcome> + Send;
 
     /// Checks whether EC2 would allow the swap, with a single `DryRun` request. Changes nothing, and needs no permit.
-    fn dry_run(&self, swap: Swap, stamp: Stamp) -> impl Future<Output = Result<(), CloudError>> + Send;
+    fn dry_run(
+        &self,
+        swap: RouteSwap,
+        stamp: Ec2RequestStamp,
+    ) -> impl Future<Output = Result<(), CloudError>> + Send;
 }

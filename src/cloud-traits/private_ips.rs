@@ -8,18 +8,18 @@ use std::net::Ipv4Addr;
 
 use vipd_model::{AllocationId, EniId};
 
-/// The file in the data directory that lists the [`Pair`]s, one in each line.
+/// The file in the data directory that lists the [`ElasticIpMapping`]s, one in each line.
 pub const PAIRS_FILE: &str = "elastic-ips";
 
 /// An Elastic IP, and the secondary address that vipd has added to an interface of this host for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pair {
+pub struct ElasticIpMapping {
     pub allocation: AllocationId,
     pub address: Ipv4Addr,
     pub interface: String,
 }
 
-impl Pair {
+impl ElasticIpMapping {
     pub fn parse_all(text: &str) -> Vec<Self> {
         text.lines().filter_map(Self::parse).collect()
     }
@@ -34,7 +34,7 @@ impl Pair {
     }
 }
 
-impl fmt::Display for Pair {
+impl fmt::Display for ElasticIpMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.allocation, self.address, self.interface)
     }
@@ -42,7 +42,7 @@ impl fmt::Display for Pair {
 
 /// The private IPv4 addresses of an interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Assigned {
+pub struct AssignedPrivateIps {
     pub primary: Ipv4Addr,
     pub secondary: Vec<Ipv4Addr>,
 }
@@ -50,12 +50,12 @@ pub struct Assigned {
 /// Why an interface cannot receive the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{problem}; {remedy}")]
-pub struct Unfit {
+pub struct PrivateIpError {
     pub problem: String,
     pub remedy: String,
 }
 
-impl Assigned {
+impl AssignedPrivateIps {
     /// Returns a secondary address for each of `allocations`: the `configured` one, or else that of its first entry in
     /// `earlier`, or else the lowest free one. A change of address would move the Elastic IP and reset its connections.
     pub fn choose(
@@ -63,11 +63,11 @@ impl Assigned {
         eni: &EniId,
         allocations: &[AllocationId],
         configured: &[Ipv4Addr],
-        earlier: &[Pair],
-    ) -> Result<Vec<Ipv4Addr>, Unfit> {
+        earlier: &[ElasticIpMapping],
+    ) -> Result<Vec<Ipv4Addr>, PrivateIpError> {
         let assign = format!("aws ec2 assign-private-ip-addresses --network-interface-id {eni}");
         if configured.contains(&self.primary) {
-            return Err(Unfit {
+            return Err(PrivateIpError {
                 problem: format!(
                     "aws.private_ips has {}, the primary address of {eni}, and an Elastic IP there would cut this \
                      host's connections to EC2",
@@ -80,11 +80,11 @@ impl Assigned {
         }
         if let Some(ip) = configured.iter().find(|ip| !self.secondary.contains(ip)) {
             let problem = format!("aws.private_ips has {ip}, which is not an address of {eni}");
-            return Err(Unfit { problem, remedy: format!("{assign} --private-ip-addresses {ip}") });
+            return Err(PrivateIpError { problem, remedy: format!("{assign} --private-ip-addresses {ip}") });
         }
         let (present, needed) = (self.secondary.len(), allocations.len());
         if present < needed {
-            return Err(Unfit {
+            return Err(PrivateIpError {
                 problem: format!(
                     "each Elastic IP needs a secondary address, and {eni} has {present} of {needed}"
                 ),
@@ -97,7 +97,7 @@ impl Assigned {
         Ok(self.keep_pairs(allocations, earlier))
     }
 
-    fn keep_pairs(&self, allocations: &[AllocationId], earlier: &[Pair]) -> Vec<Ipv4Addr> {
+    fn keep_pairs(&self, allocations: &[AllocationId], earlier: &[ElasticIpMapping]) -> Vec<Ipv4Addr> {
         let mut free = self.secondary.clone();
         // An Elastic IP that has left the list may still be associated with its address, so that one comes last.
         free.sort_by_key(|address| (earlier.iter().any(|pair| pair.address == *address), *address));
@@ -117,11 +117,11 @@ mod tests {
     use super::*;
 
     /// Chooses the addresses for `eipalloc-2` and `eipalloc-3`. Each number is the last byte of an address, or the end of an id.
-    fn choose(secondary: &[u8], configured: &[u8], earlier: &[(u8, u8)]) -> Result<Vec<u8>, Unfit> {
+    fn choose(secondary: &[u8], configured: &[u8], earlier: &[(u8, u8)]) -> Result<Vec<u8>, PrivateIpError> {
         let ips = |hosts: &[u8]| hosts.iter().map(|host| Ipv4Addr::new(10, 0, 1, *host)).collect::<Vec<_>>();
-        let assigned = Assigned { primary: Ipv4Addr::new(10, 0, 1, 10), secondary: ips(secondary) };
+        let assigned = AssignedPrivateIps { primary: Ipv4Addr::new(10, 0, 1, 10), secondary: ips(secondary) };
         let lines = earlier.iter().map(|(id, host)| format!("eipalloc-{id} 10.0.1.{host} lo\n"));
-        let earlier = Pair::parse_all(&Vec::from_iter(lines).concat());
+        let earlier = ElasticIpMapping::parse_all(&Vec::from_iter(lines).concat());
         let allocations = ["eipalloc-2", "eipalloc-3"].map(|id| id.parse().expect("an id"));
         let chosen =
             assigned.choose(&"eni-0a".parse().expect("an id"), &allocations, &ips(configured), &earlier)?;

@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Config, ConfigError, Document};
+use crate::{Config, ConfigDocument, ConfigError};
 use vipd_model::{AllocationId, Name, RouteTableId, Vip};
 
 /// The maximum size of a bundle. A bundle with a thousand revoked certificates takes 60 KiB.
@@ -45,14 +45,14 @@ const FORMAT: u32 = 2;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Bundle {
+pub struct InstallBundle {
     pub member: Name,
     #[serde(rename = "group")]
-    pub blueprint: Blueprint,
+    pub blueprint: ClusterBlueprint,
     /// The previous version of `blueprint`. `vipctl install` uses it to detect local edits if the host has no record of its
     /// last installation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub earlier: Option<Blueprint>,
+    pub earlier: Option<ClusterBlueprint>,
     /// The revisions of `group` that the directory of `vipctl init` knows, the current one last. `vipctl install` refuses
     /// to undo a revision that is missing here. Empty before version 0.5.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -74,9 +74,9 @@ pub struct Bundle {
 /// The settings that all members share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Blueprint {
+pub struct ClusterBlueprint {
     pub cluster: Name,
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<BlueprintHost>,
     pub vips: Vec<Vip>,
     pub route_tables: Vec<RouteTableId>,
     /// Whether operators may use `vipctl` over the network.
@@ -93,22 +93,22 @@ pub struct Blueprint {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub service_ports: Vec<u16>,
     /// Additional keys for every member's `vipd.toml`.
-    #[serde(default, skip_serializing_if = "Document::is_empty")]
-    pub settings: Document,
+    #[serde(default, skip_serializing_if = "ConfigDocument::is_empty")]
+    pub settings: ConfigDocument,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Host {
+pub struct BlueprintHost {
     pub name: Name,
     pub address: Ipv4Addr,
     pub is_witness: bool,
     /// Additional keys for this host's entry in `[[members]]`.
-    #[serde(default, skip_serializing_if = "Document::is_empty")]
-    pub entry: Document,
+    #[serde(default, skip_serializing_if = "ConfigDocument::is_empty")]
+    pub entry: ConfigDocument,
     /// Keys that go only into this host's `vipd.toml`.
-    #[serde(default, skip_serializing_if = "Document::is_empty")]
-    pub only: Document,
+    #[serde(default, skip_serializing_if = "ConfigDocument::is_empty")]
+    pub only: ConfigDocument,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +132,7 @@ pub enum BundleError {
     Blueprint(Box<ConfigError>),
 }
 
-impl Bundle {
+impl InstallBundle {
     pub fn write(&self) -> Result<String, serde_json::Error> {
         Ok(seal(&serde_json::to_string_pretty(self)?))
     }
@@ -172,8 +172,8 @@ fn seal_as(format: u32, body: &str) -> String {
     format!("{MAGIC}{format} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
 }
 
-impl Blueprint {
-    pub fn host(&self, name: &Name) -> Option<&Host> {
+impl ClusterBlueprint {
+    pub fn host(&self, name: &Name) -> Option<&BlueprintHost> {
         self.hosts.iter().find(|host| host.name == *name)
     }
 
@@ -191,8 +191,8 @@ impl Blueprint {
         format!("{HEADER}\n{}", self.document(member, haproxy_socket))
     }
 
-    /// Like [`configuration`](Self::configuration), but returns a [`Document`] instead of text.
-    pub fn document(&self, member: &Name, haproxy_socket: Option<&str>) -> Document {
+    /// Like [`configuration`](Self::configuration), but returns a [`ConfigDocument`] instead of text.
+    pub fn document(&self, member: &Name, haproxy_socket: Option<&str>) -> ConfigDocument {
         let host = self.host(member);
         let address = host.map_or(Ipv4Addr::UNSPECIFIED, |host| host.address);
         let mut own = self.shared();
@@ -202,7 +202,7 @@ impl Blueprint {
             }
             own.merge(&host.only);
         }
-        let mut document = Document::default();
+        let mut document = ConfigDocument::default();
         document.set("peer.listen", format!("{address}:{}", self.peer_port()));
         document.set("metrics.listen", format!("{address}:{METRICS_PORT}"));
         if self.has_admin_port {
@@ -227,7 +227,7 @@ impl Blueprint {
     }
 
     /// Returns the settings that all members share, except for `cluster` and `[[members]]`.
-    pub fn shared(&self) -> Document {
+    pub fn shared(&self) -> ConfigDocument {
         let mut document = self.settings.clone();
         document.set_list("vip.addresses", &self.vips);
         document.set_list("vip.elastic_ips", &self.elastic_ips);
@@ -239,7 +239,7 @@ impl Blueprint {
     }
 
     /// The entry of `host` in `[[members]]`.
-    pub fn entry(&self, host: &Host) -> Document {
+    pub fn entry(&self, host: &BlueprintHost) -> ConfigDocument {
         let mut entry = host.entry.clone();
         entry.set("name", host.name.as_str());
         entry.set("peer", format!("{}:{}", host.address, self.peer_port()));
@@ -257,19 +257,19 @@ mod tests {
     const BODY: &str = include_str!("../../tests/fuzz/seeds/bundle.json");
 
     fn refusal(text: &str) -> String {
-        Bundle::read(text.as_bytes()).err().expect("it is refused").to_string()
+        InstallBundle::read(text.as_bytes()).err().expect("it is refused").to_string()
     }
 
     #[test]
     fn a_bundle_survives_editors_and_terminals() {
         let text = seal(BODY);
-        let bundle = Bundle::read(text.as_bytes()).expect("a bundle");
+        let bundle = InstallBundle::read(text.as_bytes()).expect("a bundle");
         let written = bundle.write().expect("a text");
         let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(Bundle::read(&utf16).is_ok_and(|read| read == bundle));
+        assert!(InstallBundle::read(&utf16).is_ok_and(|read| read == bundle));
         for text in [written, text.replace('\n', "\r\n"), format!("\u{feff}{text}"), format!("\n{text}\n\n")]
         {
-            assert!(Bundle::read(text.as_bytes()).is_ok_and(|read| read == bundle), "{text}");
+            assert!(InstallBundle::read(text.as_bytes()).is_ok_and(|read| read == bundle), "{text}");
         }
     }
 
@@ -277,11 +277,11 @@ mod tests {
     fn truncation_and_bit_flips_are_refused() {
         let text = seal(BODY).trim_end().as_bytes().to_vec();
         for at in 0..text.len() {
-            assert!(Bundle::read(&text[..at]).is_err(), "cut at {at}");
+            assert!(InstallBundle::read(&text[..at]).is_err(), "cut at {at}");
             for bit in 0..8 {
                 let mut flipped = text.clone();
                 flipped[at] ^= 1 << bit;
-                assert!(Bundle::read(&flipped).is_err(), "bit {bit} of {at}");
+                assert!(InstallBundle::read(&flipped).is_err(), "bit {bit} of {at}");
             }
         }
     }
@@ -295,20 +295,23 @@ mod tests {
 
     #[test]
     fn format_1_is_read_and_format_2_is_written() {
-        let bundle = Bundle::read(seal_as(1, BODY).as_bytes()).expect("a bundle");
+        let bundle = InstallBundle::read(seal_as(1, BODY).as_bytes()).expect("a bundle");
         let text = bundle.write().expect("a text");
         assert!(
             text.starts_with("vipd bundle 2 ")
-                && Bundle::read(text.as_bytes()).is_ok_and(|read| read == bundle)
+                && InstallBundle::read(text.as_bytes()).is_ok_and(|read| read == bundle)
         );
     }
 
     #[test]
     fn a_bundle_has_both_certificate_and_key_or_neither() {
-        let with_key = Bundle::read(seal(BODY).as_bytes()).expect("a bundle");
-        let keyless = Bundle { cert: None, key: None, ..with_key.clone() };
-        assert!(Bundle::read(keyless.write().expect("a text").as_bytes()).is_ok_and(|read| read == keyless));
-        let half = Bundle { key: None, ..with_key }.write().expect("a text");
+        let with_key = InstallBundle::read(seal(BODY).as_bytes()).expect("a bundle");
+        let keyless = InstallBundle { cert: None, key: None, ..with_key.clone() };
+        assert!(
+            InstallBundle::read(keyless.write().expect("a text").as_bytes())
+                .is_ok_and(|read| read == keyless)
+        );
+        let half = InstallBundle { key: None, ..with_key }.write().expect("a text");
         assert!(refusal(&half).contains("lacks the certificate or the key"));
     }
 
@@ -327,7 +330,7 @@ mod tests {
         let settings =
             r#""settings": {"member": "az-b", "members": [], "log": {"filter": "info"}}, "is_zonal""#;
         let bundle =
-            Bundle::read(seal(&BODY.replace("\"is_zonal\"", settings)).as_bytes()).expect("a bundle");
+            InstallBundle::read(seal(&BODY.replace("\"is_zonal\"", settings)).as_bytes()).expect("a bundle");
         let config = bundle.blueprint.check(&bundle.member).expect("a configuration");
         assert_eq!(
             (config.member.as_str(), config.members.len(), config.log.as_deref()),

@@ -17,17 +17,17 @@ const TABLES: [&str; 12] =
 /// itself contain a dot.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Document(pub Map<String, Value>);
+pub struct ConfigDocument(pub Map<String, Value>);
 
 /// A key whose value differs between two documents. A member's keys are named `members.NAME.KEY`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct KeyChange {
+pub struct ConfigKeyChange {
     pub key: String,
     pub old: Option<Value>,
     pub new: Option<Value>,
 }
 
-impl Document {
+impl ConfigDocument {
     /// Parses any TOML document, without validating its keys. `origin` is the file name to show in errors.
     pub fn parse(bytes: &[u8], origin: &str) -> Result<Self, ConfigError> {
         raw::parse(&report::decode(bytes, origin)?)
@@ -74,10 +74,10 @@ impl Document {
         merge(&mut self.0, &other.0);
     }
 
-    pub fn changes_to(&self, newer: &Self) -> Vec<KeyChange> {
+    pub fn changes_to(&self, newer: &Self) -> Vec<ConfigKeyChange> {
         let (old, new) = (self.values(), newer.values());
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-        let change = |key: &String| KeyChange {
+        let change = |key: &String| ConfigKeyChange {
             key: key.clone(),
             old: old.get(key).cloned(),
             new: new.get(key).cloned(),
@@ -87,12 +87,12 @@ impl Document {
 
     /// Returns the edits that would be lost if `edited` were overwritten with `replacement`. `self` is the original
     /// document, before the edits.
-    pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<KeyChange> {
+    pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<ConfigKeyChange> {
         let values = replacement.values();
         let mut edits = self.changes_to(edited);
         // The cluster itself knows its members, so nothing is lost if the file lists one of them again.
-        let removes_member = |edit: &KeyChange| edit.key.starts_with("members.") && edit.new.is_none();
-        let is_listed = |edit: &KeyChange| edited.values().contains_key(&peer_key(&edit.key));
+        let removes_member = |edit: &ConfigKeyChange| edit.key.starts_with("members.") && edit.new.is_none();
+        let is_listed = |edit: &ConfigKeyChange| edited.values().contains_key(&peer_key(&edit.key));
         edits.retain(|edit| {
             !edit.is_part_of(values.get(&edit.key)) && (!removes_member(edit) || is_listed(edit))
         });
@@ -156,7 +156,7 @@ fn tables_in(value: &Value) -> Option<Vec<&Map<String, Value>>> {
     value.as_array().filter(|array| !array.is_empty())?.iter().map(Value::as_object).collect()
 }
 
-impl KeyChange {
+impl ConfigKeyChange {
     /// Returns the strings that this change adds to an array, and those that it removes. Returns `None` if the value is
     /// not an array of strings, or if only the order has changed.
     fn elements(&self) -> Option<(Vec<&Value>, Vec<&Value>)> {
@@ -182,7 +182,7 @@ fn strings(value: Option<&Value>) -> Option<&[Value]> {
     value.as_array().map(Vec::as_slice).filter(|array| array.iter().all(Value::is_string))
 }
 
-impl fmt::Display for KeyChange {
+impl fmt::Display for ConfigKeyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = &self.key;
         if let Some((added, removed)) = self.elements() {
@@ -204,7 +204,7 @@ impl fmt::Display for KeyChange {
 
 /// Formats the document as TOML. Keys and strings are quoted and escaped as needed, so a value cannot inject extra
 /// lines.
-impl fmt::Display for Document {
+impl fmt::Display for ConfigDocument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_table(f, &[], &self.0)
     }
@@ -261,8 +261,8 @@ fn joined<'a>(values: impl IntoIterator<Item = &'a Value>) -> String {
 mod tests {
     use super::*;
 
-    fn document(text: &str) -> Document {
-        Document::parse(text.as_bytes(), "vipd.toml").unwrap()
+    fn document(text: &str) -> ConfigDocument {
+        ConfigDocument::parse(text.as_bytes(), "vipd.toml").unwrap()
     }
 
     #[test]

@@ -104,13 +104,13 @@ fn remove_files_beginning_with(directory: &Path, prefix: &OsStr) {
 
 /// Changes whenever a file is written, replaced or given other permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Version {
+pub struct FileVersion {
     inode: u64,
     pub bytes: u64,
     pub changed: SystemTime,
 }
 
-impl Version {
+impl FileVersion {
     /// Returns `None` for a file that is missing.
     pub fn of(path: impl AsRef<Path>) -> Option<Self> {
         Self::of_metadata(&std::fs::metadata(path).ok()?)

@@ -5,7 +5,7 @@ use tracing_subscriber::filter::{ParseError, Targets};
 
 /// The error for an invalid log filter.
 #[derive(Debug, thiserror::Error)]
-pub enum FilterError {
+pub enum LogFilterError {
     #[error("{0}")]
     Syntax(#[from] ParseError),
     #[error(
@@ -36,7 +36,7 @@ const LEVELS: [(&str, &str); 9] = [
 ///
 /// # Errors
 /// The text is not a filter, or it would silence vipd by mistake.
-pub fn log_filter(text: &str) -> Result<Option<String>, FilterError> {
+pub fn log_filter(text: &str) -> Result<Option<String>, LogFilterError> {
     let parts: Vec<String> = text.split(',').map(|part| with_known_level(part.trim())).collect();
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let filter = parts.join(",");
@@ -51,7 +51,7 @@ pub fn log_filter(text: &str) -> Result<Option<String>, FilterError> {
         .parse::<Targets>()
         .is_ok_and(|targets| !targets.would_enable("vipd_node::driver", &tracing::Level::ERROR));
     if drops_errors && !is_off {
-        return Err(FilterError::Silent(parts.into_iter().next().unwrap_or_default()));
+        return Err(LogFilterError::Silent(parts.into_iter().next().unwrap_or_default()));
     }
     Ok(Some(filter))
 }

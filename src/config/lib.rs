@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use vipd_model::{AllocationId, EniId, Name, RouteTableId, USUAL_PRIORITY, Vip};
-pub use vipd_model::{Member, OnQuorumLoss, OnUnreachable, Routing};
+pub use vipd_model::{MemberDescription, QuorumLossPolicy, RoutingMode, UnreachablePortPolicy};
 
 pub mod bundle;
 mod check;
@@ -36,13 +36,13 @@ mod timeline;
 mod warnings;
 
 pub use check::{check_socket_beside, key_exposure, reachable_address, region_of_zone};
-pub use document::{Document, KeyChange, toml_value};
-pub use filter::{FilterError, log_filter};
-pub use keys::Source;
+pub use document::{ConfigDocument, ConfigKeyChange, toml_value};
+pub use filter::{LogFilterError, log_filter};
+pub use keys::TomlSource;
 pub use raw::misplaced;
-pub use reason::Reason;
-pub use reload::InForce;
-pub use report::{ConfigError, Mistake};
+pub use reason::ConfigMistakeReason;
+pub use reload::ActiveConfig;
+pub use report::{ConfigError, ConfigMistake};
 
 /// The maximum size of a configuration file. For comparison, a file with a thousand route tables takes 30 KiB.
 pub const MAX_FILE_BYTES: u64 = file::MAX_BYTES;
@@ -58,7 +58,7 @@ pub const MAX_CHECKS: usize = 16;
 pub const CHECK_USER: &str = "vipd-check";
 
 /// The settings that come from environment variables.
-struct Environment {
+struct EnvironmentSettings {
     /// The value of `VIPD_MEMBER`. An empty value is treated as unset.
     member: Option<String>,
     /// The default directories for the data (`state`) and for the admin socket (`runtime`).
@@ -66,13 +66,13 @@ struct Environment {
     runtime: PathBuf,
 }
 
-impl Default for Environment {
+impl Default for EnvironmentSettings {
     fn default() -> Self {
         Self { member: None, state: "/var/lib/vipd".into(), runtime: "/run/vipd".into() }
     }
 }
 
-impl Environment {
+impl EnvironmentSettings {
     fn read() -> Self {
         let usual = Self::default();
         // Convert lossily, so that a value that is not Unicode is refused later as an invalid name.
@@ -94,7 +94,7 @@ impl Environment {
 /// Whether a configuration is meant for this host or for another. The TLS files can be checked only on the host that
 /// uses them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Host {
+enum ConfigTargetHost {
     This,
     Another,
 }
@@ -112,15 +112,15 @@ pub struct Config {
     /// The group of the unix socket. Processes in this group count as operators when they connect to the socket.
     pub admin_group: Option<String>,
     /// All members, including this one, in the order in which the file lists them.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberDescription>,
     pub vip: VipConfig,
     pub aws: AwsConfig,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub health: HealthConfig,
-    pub policy: Policy,
+    pub policy: PolicyConfig,
     /// How long a former owner keeps serving its connections after a planned move. Zero disables the relay.
     pub relay_limit: Duration,
-    pub tls: Tls,
+    pub tls: TlsConfig,
     pub metrics_listen: Option<SocketAddr>,
     /// The log's filter. `VIPD_LOG` takes precedence over it.
     pub log: Option<String>,
@@ -130,10 +130,10 @@ pub struct Config {
 
 impl Config {
     /// This member's own entry in the list of members.
-    pub fn own(&self) -> Member {
+    pub fn own(&self) -> MemberDescription {
         let listed = self.members.iter().find(|m| m.name == self.member);
         // The fallback is never used, because a configuration that does not list this member is refused.
-        listed.cloned().unwrap_or_else(|| Member {
+        listed.cloned().unwrap_or_else(|| MemberDescription {
             name: self.member.clone(),
             peer: self.peer_listen.to_string(),
             admin: None,
@@ -159,7 +159,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read, or is refused: see [`parse`](Config::parse).
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::load_for(path, Host::This)
+        Self::load_for(path, ConfigTargetHost::This)
     }
 
     /// Like [`load`](Self::load), but does not check the TLS files, because they are on another host.
@@ -167,15 +167,16 @@ impl Config {
     /// # Errors
     /// The same as those of [`load`](Self::load), except for the TLS files.
     pub fn load_for_another_host(path: &Path) -> Result<Self, ConfigError> {
-        Self::load_for(path, Host::Another)
+        Self::load_for(path, ConfigTargetHost::Another)
     }
 
-    fn load_for(path: &Path, host: Host) -> Result<Self, ConfigError> {
+    fn load_for(path: &Path, host: ConfigTargetHost) -> Result<Self, ConfigError> {
         let text = file::read(path).map_err(|source| match source.kind() {
             std::io::ErrorKind::FileTooLarge => ConfigError::TooLong { origin: path.display().to_string() },
             _ => ConfigError::Unreadable { path: path.to_path_buf(), source },
         })?;
-        let mut config = Self::parse_for(&text, &path.display().to_string(), Environment::read(), host)?;
+        let mut config =
+            Self::parse_for(&text, &path.display().to_string(), EnvironmentSettings::read(), host)?;
         // An adopted host keeps its own file, so only the record of `vipctl install` shows that it gets bundles.
         config.is_set_up_by_init |= path.with_extension("toml.installed").exists();
         Ok(config)
@@ -189,23 +190,23 @@ impl Config {
     /// Parsing stops at the first syntax error, unknown key or wrong type, and reports only that error. If the file
     /// parses, all validation errors are reported in file order, each with its line, column, cause and suggested fix.
     pub fn parse(text: &[u8], origin: &str, env_member: Option<String>) -> Result<Self, ConfigError> {
-        let environment = Environment { member: env_member, ..Environment::default() };
-        Self::parse_for(text, origin, environment, Host::This)
+        let environment = EnvironmentSettings { member: env_member, ..EnvironmentSettings::default() };
+        Self::parse_for(text, origin, environment, ConfigTargetHost::This)
     }
 
     /// Like [`parse`](Self::parse), but does not check the TLS files, because they are on another host.
     pub fn parse_for_another_host(text: &[u8], origin: &str) -> Result<Self, ConfigError> {
-        Self::parse_for(text, origin, Environment::default(), Host::Another)
+        Self::parse_for(text, origin, EnvironmentSettings::default(), ConfigTargetHost::Another)
     }
 
     fn parse_for(
         text: &[u8],
         origin: &str,
-        environment: Environment,
-        host: Host,
+        environment: EnvironmentSettings,
+        host: ConfigTargetHost,
     ) -> Result<Self, ConfigError> {
         let text = report::decode(text, origin)?;
-        let raw: raw::Raw = raw::parse(&text)?;
+        let raw: raw::RawConfig = raw::parse(&text)?;
         check::check(&raw, text, environment, host)
     }
 }
@@ -215,7 +216,7 @@ pub struct VipConfig {
     /// The overlay addresses. May be empty only if there is at least one Elastic IP.
     pub addresses: Vec<Vip>,
     pub elastic_ips: Vec<AllocationId>,
-    pub routing: Routing,
+    pub routing: RoutingMode,
     pub interface: String,
     /// The lifetime of the addresses in the kernel. Zero means unlimited.
     pub lifetime_s: u32,
@@ -257,14 +258,14 @@ pub enum SourceDestCheck {
 
 /// Raft's timings, and the durations derived from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     pub heartbeat: Duration,
     pub election_min: Duration,
     /// The longest election timeout. It is also the duration of the lease that this member grants.
     pub election_max: Duration,
 }
 
-impl Timing {
+impl RaftTiming {
     /// The lease that this member grants to a leader with each acknowledged append.
     pub fn lease(&self) -> Duration {
         self.election_max
@@ -328,7 +329,7 @@ pub struct HealthConfig {
     pub is_fall_given: bool,
     pub rise: u32,
     /// Sorted by name.
-    pub checks: Vec<ExternalCheck>,
+    pub checks: Vec<ExternalCheckConfig>,
 }
 
 impl HealthConfig {
@@ -354,7 +355,7 @@ impl HealthConfig {
 
 /// `[health.checks.NAME]`: a command that `vipctl check` runs outside vipd.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ExternalCheck {
+pub struct ExternalCheckConfig {
     pub name: String,
     /// The user who may report results, besides root.
     pub user: String,
@@ -365,17 +366,17 @@ pub struct ExternalCheck {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Policy {
-    pub on_quorum_loss: OnQuorumLoss,
+pub struct PolicyConfig {
+    pub on_quorum_loss: QuorumLossPolicy,
     pub failback: bool,
     pub min_hold: Duration,
-    pub on_unreachable: OnUnreachable,
+    pub on_unreachable: UnreachablePortPolicy,
     /// How long to wait for the remaining client connections to close when the host shuts down.
     pub shutdown_wait: Duration,
 }
 
 #[derive(Clone, Debug)]
-pub struct Tls {
+pub struct TlsConfig {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,

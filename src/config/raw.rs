@@ -8,119 +8,119 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use toml::Spanned;
 
-use super::reason::Reason;
-use super::report::{ConfigError, Mistake, Text};
+use super::reason::ConfigMistakeReason;
+use super::report::{ConfigError, ConfigMistake, ConfigText};
 
-pub(super) type Word = Option<Spanned<String>>;
-pub(super) type Number = Option<Spanned<i64>>;
-pub(super) type Flag = Option<Spanned<bool>>;
-pub(super) type Words = Option<Spanned<Vec<Spanned<String>>>>;
-pub(super) type Table<T> = Option<Spanned<T>>;
+pub(super) type TomlString = Option<Spanned<String>>;
+pub(super) type TomlInteger = Option<Spanned<i64>>;
+pub(super) type TomlBool = Option<Spanned<bool>>;
+pub(super) type TomlStringList = Option<Spanned<Vec<Spanned<String>>>>;
+pub(super) type TomlTable<T> = Option<Spanned<T>>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Raw {
-    pub cluster: Word,
-    pub member: Word,
-    pub data_dir: Word,
-    pub peer: Table<Peer>,
-    pub admin: Table<Admin>,
+pub(super) struct RawConfig {
+    pub cluster: TomlString,
+    pub member: TomlString,
+    pub data_dir: TomlString,
+    pub peer: TomlTable<RawPeerConfig>,
+    pub admin: TomlTable<RawAdminConfig>,
     #[serde(default)]
-    pub members: Vec<Spanned<Member>>,
-    pub vip: Table<Vip>,
-    pub aws: Table<Aws>,
-    pub raft: Table<Raft>,
-    pub health: Table<Health>,
-    pub policy: Table<Policy>,
-    pub relay: Table<Relay>,
-    pub tls: Table<Tls>,
-    pub metrics: Table<Metrics>,
-    pub log: Table<Log>,
+    pub members: Vec<Spanned<RawMemberConfig>>,
+    pub vip: TomlTable<RawVipConfig>,
+    pub aws: TomlTable<RawAwsConfig>,
+    pub raft: TomlTable<RawRaftConfig>,
+    pub health: TomlTable<RawHealthConfig>,
+    pub policy: TomlTable<RawPolicyConfig>,
+    pub relay: TomlTable<RawRelayConfig>,
+    pub tls: TomlTable<RawTlsConfig>,
+    pub metrics: TomlTable<RawMetricsConfig>,
+    pub log: TomlTable<RawLogConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Peer {
-    pub listen: Word,
+pub(super) struct RawPeerConfig {
+    pub listen: TomlString,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Admin {
-    pub listen: Word,
-    pub socket: Word,
-    pub group: Word,
+pub(super) struct RawAdminConfig {
+    pub listen: TomlString,
+    pub socket: TomlString,
+    pub group: TomlString,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Member {
-    pub name: Word,
-    pub peer: Word,
-    pub admin: Word,
-    pub zone: Word,
-    pub priority: Number,
-    pub witness: Flag,
+pub(super) struct RawMemberConfig {
+    pub name: TomlString,
+    pub peer: TomlString,
+    pub admin: TomlString,
+    pub zone: TomlString,
+    pub priority: TomlInteger,
+    pub witness: TomlBool,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Vip {
-    pub addresses: Words,
-    pub elastic_ips: Words,
-    pub routing: Word,
-    pub interface: Word,
-    pub lifetime_s: Number,
+pub(super) struct RawVipConfig {
+    pub addresses: TomlStringList,
+    pub elastic_ips: TomlStringList,
+    pub routing: TomlString,
+    pub interface: TomlString,
+    pub lifetime_s: TomlInteger,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Aws {
-    pub region: Word,
-    pub route_tables: Words,
-    pub route_table_tag: Word,
+pub(super) struct RawAwsConfig {
+    pub region: TomlString,
+    pub route_tables: TomlStringList,
+    pub route_table_tag: TomlString,
     #[serde(default)]
     pub table_zones: BTreeMap<Spanned<String>, Spanned<String>>,
-    pub eni: Word,
-    pub private_ips: Words,
-    pub endpoint_url: Word,
-    pub assume_role_arn: Word,
-    pub assume_role_external_id: Word,
-    pub use_proxy: Flag,
-    pub create_missing: Flag,
-    pub read_notices: Flag,
-    pub source_dest_check: Word,
-    pub attempt_timeout_ms: Number,
-    pub reconcile_s: Number,
-    pub warm_connections: Number,
+    pub eni: TomlString,
+    pub private_ips: TomlStringList,
+    pub endpoint_url: TomlString,
+    pub assume_role_arn: TomlString,
+    pub assume_role_external_id: TomlString,
+    pub use_proxy: TomlBool,
+    pub create_missing: TomlBool,
+    pub read_notices: TomlBool,
+    pub source_dest_check: TomlString,
+    pub attempt_timeout_ms: TomlInteger,
+    pub reconcile_s: TomlInteger,
+    pub warm_connections: TomlInteger,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Raft {
-    pub profile: Word,
-    pub heartbeat_ms: Number,
+pub(super) struct RawRaftConfig {
+    pub profile: TomlString,
+    pub heartbeat_ms: TomlInteger,
     pub election_ms: Option<Spanned<Vec<Spanned<i64>>>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Health {
-    pub haproxy_socket: Word,
-    pub haproxy_serving: Flag,
+pub(super) struct RawHealthConfig {
+    pub haproxy_socket: TomlString,
+    pub haproxy_serving: TomlBool,
     pub required_backends: Option<Spanned<Vec<Spanned<String>>>>,
-    pub http: Word,
+    pub http: TomlString,
     pub tcp: Option<Spanned<OneOrMany>>,
     pub service_ports: Option<Spanned<Vec<Spanned<i64>>>>,
-    pub interval_ms: Number,
-    pub timeout_ms: Number,
-    pub fall: Number,
-    pub rise: Number,
+    pub interval_ms: TomlInteger,
+    pub timeout_ms: TomlInteger,
+    pub fall: TomlInteger,
+    pub rise: TomlInteger,
     #[serde(default)]
-    pub checks: BTreeMap<Spanned<String>, ExternalCheck>,
+    pub checks: BTreeMap<Spanned<String>, RawCheckConfig>,
 }
 
-impl Health {
+impl RawHealthConfig {
     /// Returns the addresses in `tcp`, each with its span in the file.
     pub(crate) fn tcp_addresses(&self) -> Vec<Spanned<String>> {
         let Some(tcp) = &self.tcp else { return Vec::new() };
@@ -133,12 +133,12 @@ impl Health {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table, for instance [health.checks.NAME]")]
-pub(super) struct ExternalCheck {
-    pub interval_ms: Number,
-    pub timeout_ms: Number,
-    pub fall: Number,
-    pub rise: Number,
-    pub user: Word,
+pub(super) struct RawCheckConfig {
+    pub interval_ms: TomlInteger,
+    pub timeout_ms: TomlInteger,
+    pub fall: TomlInteger,
+    pub rise: TomlInteger,
+    pub user: TomlString,
 }
 
 /// A string, or an array of strings. `Deserialize` is implemented by hand, because serde's `untagged` would lose the
@@ -175,48 +175,49 @@ impl<'de> Visitor<'de> for OneOrManyVisitor {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Policy {
-    pub on_quorum_loss: Word,
-    pub failback: Flag,
-    pub min_hold_s: Number,
-    pub on_unreachable: Word,
-    pub shutdown_wait_s: Number,
+pub(super) struct RawPolicyConfig {
+    pub on_quorum_loss: TomlString,
+    pub failback: TomlBool,
+    pub min_hold_s: TomlInteger,
+    pub on_unreachable: TomlString,
+    pub shutdown_wait_s: TomlInteger,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Relay {
-    pub limit_s: Number,
+pub(super) struct RawRelayConfig {
+    pub limit_s: TomlInteger,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Tls {
-    pub ca: Word,
-    pub cert: Word,
-    pub key: Word,
-    pub crl: Word,
-    pub insecure: Flag,
+pub(super) struct RawTlsConfig {
+    pub ca: TomlString,
+    pub cert: TomlString,
+    pub key: TomlString,
+    pub crl: TomlString,
+    pub insecure: TomlBool,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Metrics {
-    pub listen: Word,
+pub(super) struct RawMetricsConfig {
+    pub listen: TomlString,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
-pub(super) struct Log {
-    pub filter: Word,
+pub(super) struct RawLogConfig {
+    pub filter: TomlString,
 }
 
 /// Parses `text` as TOML, and then deserializes it into `T`. Reports only the first error.
-pub(super) fn parse<T: DeserializeOwned>(text: &Text) -> Result<T, ConfigError> {
+pub(super) fn parse<T: DeserializeOwned>(text: &ConfigText) -> Result<T, ConfigError> {
     let tokens = toml::Deserializer::parse(text.as_str()).map_err(|e| {
         let line = line_at(text.as_str(), e.span().unwrap_or(0..0).start);
         let reason = pasted(line).or_else(|| slip(line, e.message()));
-        let reason = reason.unwrap_or_else(|| Reason::Syntax { message: e.message().to_owned() });
+        let reason =
+            reason.unwrap_or_else(|| ConfigMistakeReason::Syntax { message: e.message().to_owned() });
         mistake(text, &e, reason, "here")
     })?;
     T::deserialize(tokens).map_err(|e| {
@@ -232,7 +233,7 @@ fn line_at(text: &str, offset: usize) -> &str {
 
 /// Looks for copy-and-paste damage in a `line` that failed to parse: Markdown fences, typographic quotes, Unicode
 /// spaces or classic Mac line endings. Many of these characters are invisible.
-fn pasted(line: &str) -> Option<Reason> {
+fn pasted(line: &str) -> Option<ConfigMistakeReason> {
     let has = |chars: &[char]| line.contains(chars);
     let (what, command) = if line.trim_end_matches('\r').contains('\r') {
         ("the lines end as on an old Mac, by a carriage return alone", "tr '\\r' '\\n' < FILE > FILE.new")
@@ -251,14 +252,14 @@ fn pasted(line: &str) -> Option<Reason> {
     } else {
         return None;
     };
-    Some(Reason::Pasted { what, command })
+    Some(ConfigMistakeReason::Pasted { what, command })
 }
 
 /// Recognizes the habits of other configuration formats in a `line` that failed to parse with `message`.
-fn slip(line: &str, message: &str) -> Option<Reason> {
+fn slip(line: &str, message: &str) -> Option<ConfigMistakeReason> {
     let code = line.split('#').next()?.trim();
     if code.starts_with('[') && message.contains("duplicate key") {
-        return Some(Reason::TableTwice { header: code.to_owned() });
+        return Some(ConfigMistakeReason::TableTwice { header: code.to_owned() });
     }
     let word = code.split_once('=')?.1.trim();
     let meant = match word.to_ascii_lowercase().as_str() {
@@ -268,7 +269,7 @@ fn slip(line: &str, message: &str) -> Option<Reason> {
         _ => return None,
     };
     // `policy.on_unreachable` has the value "off".
-    (!code.contains("on_unreachable")).then(|| Reason::NotAFlag { word: word.to_owned(), meant })
+    (!code.contains("on_unreachable")).then(|| ConfigMistakeReason::NotAFlag { word: word.to_owned(), meant })
 }
 
 /// Says in which table `key` belongs, if it is a key of exactly one.
@@ -276,7 +277,7 @@ pub fn misplaced(key: &str) -> Option<String> {
     const TABLES: [&str; 11] =
         ["peer", "admin", "vip", "aws", "raft", "health", "policy", "relay", "tls", "metrics", "log"];
     let has_key = |table: &&str| {
-        let error = toml::from_str::<Raw>(&format!("{table}.{key:?} = 0")).err();
+        let error = toml::from_str::<RawConfig>(&format!("{table}.{key:?} = 0")).err();
         error.is_none_or(|error| error.message().starts_with("invalid type"))
     };
     let tables: Vec<_> = TABLES.into_iter().filter(has_key).collect();
@@ -284,14 +285,19 @@ pub fn misplaced(key: &str) -> Option<String> {
     Some(format!("{key} belongs in [{only}]"))
 }
 
-fn mistake(text: &Text, e: &toml::de::Error, reason: Reason, label: &'static str) -> ConfigError {
+fn mistake(
+    text: &ConfigText,
+    e: &toml::de::Error,
+    reason: ConfigMistakeReason,
+    label: &'static str,
+) -> ConfigError {
     let span = e.span().unwrap_or(0..0);
-    ConfigError::new(vec![Mistake::new(text, reason, vec![(span, label)])])
+    ConfigError::new(vec![ConfigMistake::new(text, reason, vec![(span, label)])])
 }
 
 /// Converts serde's error message into a reason and a label. The message has to be parsed, because serde does not
 /// expose the expected keys or type in structured form. An unrecognized message is passed through unchanged.
-fn shape(message: &str) -> (Reason, &'static str) {
+fn shape(message: &str) -> (ConfigMistakeReason, &'static str) {
     if let Some((key, expected)) =
         message.strip_prefix("unknown field `").and_then(|rest| rest.split_once("`, expected "))
     {
@@ -303,7 +309,7 @@ fn shape(message: &str) -> (Reason, &'static str) {
         let near = near.or_else(|| known.iter().find(|known| key == "forwarding" && **known == "relay"));
         let hint =
             misplaced(key).map(|place| format!("{place}; ")).or(near.map(|k| format!("did you mean {k}? ")));
-        let reason = Reason::UnknownKey {
+        let reason = ConfigMistakeReason::UnknownKey {
             key: key.to_owned(),
             hint: hint.unwrap_or_default(),
             known: known.join(", "),
@@ -314,5 +320,5 @@ fn shape(message: &str) -> (Reason, &'static str) {
         .replace("expected i64", "expected a whole number")
         .replace("expected a boolean", "expected a boolean: true or false, without quotes")
         .replace("expected a sequence", "expected an array");
-    (Reason::WrongType { message }, "wrong type")
+    (ConfigMistakeReason::WrongType { message }, "wrong type")
 }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use miette::Diagnostic;
 
-use super::filter::FilterError;
+use super::filter::LogFilterError;
 use vipd_model::ParseError;
 
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error, Diagnostic)]
-pub enum Reason {
+pub enum ConfigMistakeReason {
     // Errors in the file's encoding, syntax or structure.
     #[error("a character is damaged, or is not UTF-8")]
     #[diagnostic(help(
@@ -102,7 +102,7 @@ pub enum Reason {
 
     #[error("log.filter = \"{value}\" is not a filter: {source}")]
     #[diagnostic(help("write for instance \"info\" or \"info,vipd=debug\""))]
-    LogFilter { value: String, source: FilterError },
+    LogFilter { value: String, source: LogFilterError },
 
     // Errors in the health checks.
     #[error("{key} = {value:?} is not a host and a port to connect to")]

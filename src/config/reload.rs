@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{AwsConfig, Config, Member, Tls, VipConfig};
-use vipd_model::OnQuorumLoss;
+use super::{AwsConfig, Config, MemberDescription, TlsConfig, VipConfig};
+use vipd_model::QuorumLossPolicy;
 
 /// The active configuration, and a record of any changes in the file that could not be applied.
 #[derive(Clone, Debug)]
-pub struct InForce {
+pub struct ActiveConfig {
     pub config: Arc<Config>,
     /// The error from the last reload, if it failed. In that case `config` is still the previous configuration.
     pub refused: Option<String>,
@@ -17,7 +17,7 @@ pub struct InForce {
     pub start_problem: Option<String>,
 }
 
-impl InForce {
+impl ActiveConfig {
     pub fn new(config: Arc<Config>) -> Self {
         Self { config, refused: None, restart: Vec::new(), start_problem: None }
     }
@@ -41,7 +41,7 @@ impl Config {
             && self.vip.elastic_ips.iter().all(|ip| newer.vip.elastic_ips.contains(ip))
             && self.aws.eni == newer.aws.eni
             && self.is_witness() == newer.is_witness()
-            && newer.policy.on_quorum_loss == OnQuorumLoss::Hold
+            && newer.policy.on_quorum_loss == QuorumLossPolicy::Hold
     }
 }
 
@@ -69,7 +69,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
         health,
         policy,
         relay_limit,
-        tls: Tls { ca, cert, key, crl, insecure },
+        tls: TlsConfig { ca, cert, key, crl, insecure },
         metrics_listen,
         log,
         is_set_up_by_init,
@@ -155,11 +155,11 @@ fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static s
 }
 
 /// Returns `member` without its zone and admin address. A reload may change both.
-fn without_display(member: &Member) -> Member {
-    Member { admin: None, zone: None, ..member.clone() }
+fn without_display(member: &MemberDescription) -> MemberDescription {
+    MemberDescription { admin: None, zone: None, ..member.clone() }
 }
 
-fn displayed(old: &[Member], newer: &[Member]) -> Vec<Member> {
+fn displayed(old: &[MemberDescription], newer: &[MemberDescription]) -> Vec<MemberDescription> {
     let mut members = old.to_vec();
     for member in &mut members {
         if let Some(new) = newer.iter().find(|m| m.name == member.name) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use miette::{Diagnostic, LabeledSpan, NamedSource};
 
 use super::MAX_FILE_BYTES;
-use super::reason::Reason;
+use super::reason::ConfigMistakeReason;
 
 /// Source lines longer than this are omitted from error messages. An error should fit on a screen, but a single line
 /// could be as long as 1 MiB.
@@ -34,22 +34,22 @@ pub enum ConfigError {
     /// The file has exactly one mistake.
     #[error(transparent)]
     #[diagnostic(transparent)]
-    Mistake(Mistake),
+    Mistake(ConfigMistake),
     /// The file has several mistakes, sorted by position.
     #[error("{}", summary(&all.0))]
     Mistakes {
         #[related]
-        all: Mistakes,
+        all: ConfigMistakes,
     },
 }
 
 /// Several mistakes, of which miette shows a selection.
 #[derive(Debug)]
-pub struct Mistakes(Vec<Mistake>);
+pub struct ConfigMistakes(Vec<ConfigMistake>);
 
-impl Mistakes {
+impl ConfigMistakes {
     /// Returns the mistakes to show. `#[related]` calls this method.
-    fn iter(&self) -> impl Iterator<Item = &Mistake> {
+    fn iter(&self) -> impl Iterator<Item = &ConfigMistake> {
         self.0.iter().filter(|mistake| {
             let mut alike = self.0.iter().filter(|other| other.is_like(mistake));
             let is_first = alike.next().is_some_and(|first| std::ptr::eq(first, *mistake));
@@ -60,7 +60,7 @@ impl Mistakes {
 
 impl ConfigError {
     /// The mistakes in the text, in the order of the file. Empty if the text could not be read.
-    pub fn mistakes(&self) -> &[Mistake] {
+    pub fn mistakes(&self) -> &[ConfigMistake] {
         match self {
             ConfigError::Unreadable { .. } | ConfigError::TooLong { .. } => &[],
             ConfigError::Mistake(one) => std::slice::from_ref(one),
@@ -68,16 +68,16 @@ impl ConfigError {
         }
     }
 
-    pub(super) fn new(mut all: Vec<Mistake>) -> Self {
-        all.sort_by_key(Mistake::position);
-        match <[Mistake; 1]>::try_from(all) {
+    pub(super) fn new(mut all: Vec<ConfigMistake>) -> Self {
+        all.sort_by_key(ConfigMistake::position);
+        match <[ConfigMistake; 1]>::try_from(all) {
             Ok([one]) => ConfigError::Mistake(one),
-            Err(all) => ConfigError::Mistakes { all: Mistakes(all) },
+            Err(all) => ConfigError::Mistakes { all: ConfigMistakes(all) },
         }
     }
 }
 
-fn summary(all: &[Mistake]) -> String {
+fn summary(all: &[ConfigMistake]) -> String {
     let first = all.first().map_or_default(ToString::to_string);
     format!("{first} (1 of {} mistakes)", all.len())
 }
@@ -85,23 +85,23 @@ fn summary(all: &[Mistake]) -> String {
 /// A single error in the configuration file, with its location.
 #[derive(Debug, thiserror::Error, Diagnostic)]
 #[error("{}:{line}:{column}: {reason}", text.name())]
-pub struct Mistake {
+pub struct ConfigMistake {
     // Boxed to keep the error small, because many functions return it in a `Result`.
-    reason: Box<Reason>,
+    reason: Box<ConfigMistakeReason>,
     line: usize,
     column: usize,
     /// The place of the mistake in the text, in bytes.
     offset: Option<u32>,
     #[source_code]
-    text: Text,
+    text: ConfigText,
     #[label(collection)]
     labels: Vec<LabeledSpan>,
     #[help]
     help: String,
 }
 
-impl Mistake {
-    pub fn reason(&self) -> &Reason {
+impl ConfigMistake {
+    pub fn reason(&self) -> &ConfigMistakeReason {
         &self.reason
     }
 
@@ -126,11 +126,11 @@ impl Mistake {
 
     /// `places` are the byte ranges to mark, each with a label. The first range must be that of the invalid value. If
     /// `places` is empty, the mistake is reported at the start of the file.
-    pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
+    pub(super) fn new(text: &ConfigText, reason: ConfigMistakeReason, places: Vec<ErrorSpan>) -> Self {
         let help = reason.help().map_or_default(|h| h.to_string());
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
         let offset = places.first().and_then(|(span, _)| span.start.try_into().ok());
-        let mut places: Vec<Place> =
+        let mut places: Vec<ErrorSpan> =
             places.into_iter().map(|(span, word)| (text.shorten(span), word)).collect();
         if !places.iter().all(|(span, _)| text.fits_a_screen(span)) {
             places.clear();
@@ -156,13 +156,13 @@ impl Mistake {
 }
 
 /// A byte range of the file, and the label to show next to it.
-pub(super) type Place = (Range<usize>, &'static str);
+pub(super) type ErrorSpan = (Range<usize>, &'static str);
 
 /// The contents and the name of a file. All mistakes in the file share one copy.
 #[derive(Clone, Debug)]
-pub(super) struct Text(Arc<NamedSource<String>>);
+pub(super) struct ConfigText(Arc<NamedSource<String>>);
 
-impl Text {
+impl ConfigText {
     pub(crate) fn as_str(&self) -> &str {
         self.0.inner()
     }
@@ -209,7 +209,7 @@ impl Text {
     }
 }
 
-impl miette::SourceCode for Text {
+impl miette::SourceCode for ConfigText {
     fn read_span<'a>(
         &'a self,
         span: &miette::SourceSpan,
@@ -222,16 +222,16 @@ impl miette::SourceCode for Text {
 
 /// Decodes a file of at most `MAX_FILE_BYTES`. TOML requires UTF-8, but UTF-16 is accepted too if the file begins with
 /// a byte order mark. Windows tools write such files.
-pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<Text, ConfigError> {
+pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<ConfigText, ConfigError> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
         return Err(ConfigError::TooLong { origin: origin.to_owned() });
     }
     let (decoded, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
-    let text = Text(Arc::new(NamedSource::new(origin, decoded.into_owned())));
+    let text = ConfigText(Arc::new(NamedSource::new(origin, decoded.into_owned())));
     if !has_errors {
         return Ok(text);
     }
     let offset = text.as_str().find(char::REPLACEMENT_CHARACTER).unwrap_or_default();
     let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");
-    Err(ConfigError::new(vec![Mistake::new(&text, Reason::NotUtf8, vec![place])]))
+    Err(ConfigError::new(vec![ConfigMistake::new(&text, ConfigMistakeReason::NotUtf8, vec![place])]))
 }

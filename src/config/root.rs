@@ -13,9 +13,9 @@ const FILE_MAX: u64 = 2 * 1024 * 1024;
 
 /// The root directory of the host's files: `/`, or one that a test has prepared.
 #[derive(Clone, Debug)]
-pub struct Root(PathBuf);
+pub struct FilesystemRoot(PathBuf);
 
-impl Root {
+impl FilesystemRoot {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
@@ -37,11 +37,11 @@ impl Root {
 
     /// Like [`Self::changed`], but does not follow a symbolic link.
     pub fn link_changed(&self, path: &str) -> Option<SystemTime> {
-        Some(file::Version::of_metadata(&self.0.join(path).symlink_metadata().ok()?)?.changed)
+        Some(file::FileVersion::of_metadata(&self.0.join(path).symlink_metadata().ok()?)?.changed)
     }
 
-    pub fn version(&self, path: &str) -> Option<file::Version> {
-        file::Version::of(self.0.join(path))
+    pub fn version(&self, path: &str) -> Option<file::FileVersion> {
+        file::FileVersion::of(self.0.join(path))
     }
 
     pub fn exists(&self, path: &str) -> bool {

@@ -3,18 +3,18 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::{Config, OnQuorumLoss};
+use super::{Config, QuorumLossPolicy};
 use vipd_model::CANDIDATE_STAGGER;
 
 /// How long it takes to correct a wrong route, excluding one round trip to EC2. FENCING.md calls this time R (see F-c).
 const REPAIR_TIME: Duration = Duration::from_secs(2);
 
-enum Line {
+enum TimingTableLine {
     Heading(&'static str),
     /// A name, a duration, and a note on how the duration is derived.
     Row(&'static str, String, String),
 }
-use Line::{Heading, Row};
+use TimingTableLine::{Heading, Row};
 
 impl Config {
     /// Renders the derived durations as aligned text, one per line, with a final newline. Round trips and fsyncs are
@@ -38,7 +38,7 @@ impl Config {
         out
     }
 
-    fn raft_lines(&self) -> Vec<Line> {
+    fn raft_lines(&self) -> Vec<TimingTableLine> {
         let t = &self.timing;
         vec![
             Heading("raft"),
@@ -61,7 +61,7 @@ impl Config {
         ]
     }
 
-    fn failover_lines(&self) -> Vec<Line> {
+    fn failover_lines(&self) -> Vec<TimingTableLine> {
         let detect = self.timing.worst_detection();
         let attempt = self.aws.attempt_timeout;
         vec![
@@ -82,7 +82,7 @@ impl Config {
         ]
     }
 
-    fn health_lines(&self) -> Vec<Line> {
+    fn health_lines(&self) -> Vec<TimingTableLine> {
         let h = &self.health;
         let mut lines = vec![Heading("health")];
         if h.haproxy_socket.is_some() || (h.http.is_some() && !h.is_fall_given) {
@@ -109,7 +109,7 @@ impl Config {
         lines
     }
 
-    fn repair_lines(&self) -> Vec<Line> {
+    fn repair_lines(&self) -> Vec<TimingTableLine> {
         vec![
             Heading("a wrong route is corrected, while a majority is running"),
             row("R", REPAIR_TIME, "plus one EC2 round trip, once visible, after a claim"),
@@ -121,11 +121,11 @@ impl Config {
         ]
     }
 
-    fn quorum_lines(&self) -> Vec<Line> {
+    fn quorum_lines(&self) -> Vec<TimingTableLine> {
         let mut lines = vec![Heading("majority lost")];
         lines.push(match self.policy.on_quorum_loss {
-            OnQuorumLoss::Hold => count("address", "stays: policy.on_quorum_loss = hold"),
-            OnQuorumLoss::Release => row(
+            QuorumLossPolicy::Hold => count("address", "stays: policy.on_quorum_loss = hold"),
+            QuorumLossPolicy::Release => row(
                 "address removed",
                 self.timing.worst_detection(),
                 "lease + longest election timeout; the routes stay",
@@ -140,12 +140,12 @@ impl Config {
     }
 }
 
-fn row(name: &'static str, length: Duration, note: &str) -> Line {
+fn row(name: &'static str, length: Duration, note: &str) -> TimingTableLine {
     Row(name, ms(length), note.to_owned())
 }
 
 /// Returns a row that has a note but no duration.
-fn count(name: &'static str, note: &str) -> Line {
+fn count(name: &'static str, note: &str) -> TimingTableLine {
     Row(name, "-".to_owned(), note.to_owned())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Config, Routing, region_of_zone};
+use super::{Config, RoutingMode, region_of_zone};
 use vipd_model::{PORTS_MAX, SHORTENED_PORTS};
 use vipd_runtime::HostPort;
 
@@ -45,7 +45,9 @@ impl Config {
         if self.tls.insecure {
             all.push("tls.insecure: whoever reaches the peer port can vote, and nothing is encrypted; set tls.ca, tls.cert and tls.key".to_owned());
         }
-        if self.vip.routing == Routing::Zonal && self.relay_limit.is_zero() && !self.vip.addresses.is_empty()
+        if self.vip.routing == RoutingMode::Zonal
+            && self.relay_limit.is_zero()
+            && !self.vip.addresses.is_empty()
         {
             all.push("relay.limit_s = 0 with zonal routing: a table that moves or returns resets its connections, and a zone with a dead HAProxy waits for EC2; remove relay.limit_s".to_owned());
         }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Interface, watcher};
+use super::{VipInterface, watcher};
 use crate::relay_datapath::sockets;
 use vipd_engine::decide::Permit;
-use vipd_engine::decide::timing::CLOSE_WAIT;
+use vipd_engine::decide::timing::CONNECTION_CLOSE_WAIT;
 use vipd_model::Vip;
-use vipd_net::NetError;
-use vipd_net::request::{FOREVER, Handle, ask, find_interface, is_local, list, remove, set, valid_s};
+use vipd_net::NetlinkError;
+use vipd_net::request::{FOREVER, NetlinkHandle, ask, find_interface, is_local, list, remove, set, valid_s};
 use vipd_runtime::send_if_changed;
 
 /// How often the kernel is asked whether it has set up a new address.
@@ -21,10 +21,10 @@ const SET_UP_POLL: Duration = Duration::from_millis(1);
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Addresses(Arc<Inner>);
+pub struct KernelVipInterface(Arc<VipInterfaceState>);
 
 #[derive(Debug)]
-struct Inner {
+struct VipInterfaceState {
     interface: String,
     vips: Vec<Vip>,
     lifetime_s: u32,
@@ -35,13 +35,13 @@ struct Inner {
 }
 
 /// The result of listing the interface's addresses.
-pub(super) struct Seen {
+pub(super) struct VipListing {
     pub(super) vips: BTreeSet<Vip>,
     /// The VIPs that the kernel would never expire, even though `lifetime_s` requires a finite lifetime.
     pub(super) without_lifetime: BTreeSet<Vip>,
 }
 
-impl Addresses {
+impl KernelVipInterface {
     /// Watches which of `vips` are assigned to `interface`. The returned receiver reflects each change within
     /// milliseconds. Watching stops when the last receiver is dropped. If `lifetime_s` > 0, the kernel removes any
     /// address that is not renewed within that many seconds. The removal may be up to a second late.
@@ -52,8 +52,8 @@ impl Addresses {
         interface: &str,
         vips: Vec<Vip>,
         lifetime_s: u32,
-    ) -> Result<(Addresses, watch::Receiver<BTreeSet<Vip>>), NetError> {
-        let addresses = Addresses(Arc::new(Inner {
+    ) -> Result<(KernelVipInterface, watch::Receiver<BTreeSet<Vip>>), NetlinkError> {
+        let addresses = KernelVipInterface(Arc::new(VipInterfaceState {
             interface: interface.to_owned(),
             vips,
             lifetime_s,
@@ -62,9 +62,9 @@ impl Addresses {
         }));
         // Subscribe before the first listing, so that a change between the two is not lost.
         let monitor = watcher::subscribe(&addresses)?;
-        let seen = addresses.look().await?;
+        let seen = addresses.list_vips().await?;
         if !addresses.has_interface() {
-            return Err(NetError::NoInterface(interface.to_owned()));
+            return Err(NetlinkError::NoInterface(interface.to_owned()));
         }
         let (tx, rx) = watch::channel(seen.vips.clone());
         tokio::spawn(watcher::run(addresses.clone(), monitor, seen, tx));
@@ -77,7 +77,7 @@ impl Addresses {
         interface: &str,
         vip: Vip,
         on_reset: impl FnOnce(usize) + Send + 'static,
-    ) -> Result<bool, NetError> {
+    ) -> Result<bool, NetlinkError> {
         if is_on(interface, vip).await {
             close_connections(vip, on_reset).await;
         }
@@ -86,7 +86,7 @@ impl Addresses {
 
     /// Moves `vip` from `former` to the configured interface, if it is there. Clients may be using the address, so it is added
     /// first. Returns whether it was there.
-    pub async fn take_from(&self, former: &str, vip: Vip) -> Result<bool, NetError> {
+    pub async fn take_from(&self, former: &str, vip: Vip) -> Result<bool, NetlinkError> {
         if is_on(former, vip).await {
             self.restore(vip).await?;
             self.wait_until_set_up(BTreeSet::from([vip])).await;
@@ -137,7 +137,7 @@ impl Addresses {
     }
 
     /// Lists the addresses once.
-    pub(super) async fn look(&self) -> Result<Seen, NetError> {
+    pub(super) async fn list_vips(&self) -> Result<VipListing, NetlinkError> {
         ask(|handle| async move {
             let found = match self.locate(&handle).await? {
                 Some(index) => list(&handle, index, &self.0.vips).await?,
@@ -145,7 +145,7 @@ impl Addresses {
             };
             let without_lifetime =
                 found.iter().filter(|(_, entry)| self.0.lifetime_s > 0 && valid_s(entry) == FOREVER);
-            Ok(Seen {
+            Ok(VipListing {
                 vips: found.iter().map(|(vip, _)| *vip).collect(),
                 without_lifetime: without_lifetime.map(|(vip, _)| *vip).collect(),
             })
@@ -155,14 +155,14 @@ impl Addresses {
 
     /// Returns the index of the configured interface. If no interface has that name now, returns the last known index,
     /// because the interface may have been renamed. Returns `None` if the interface was never found.
-    async fn locate(&self, handle: &Handle) -> Result<Option<u32>, NetError> {
+    async fn locate(&self, handle: &NetlinkHandle) -> Result<Option<u32>, NetlinkError> {
         match find_interface(handle, &self.0.interface).await {
             Ok(index) => {
                 self.0.last_index.store(index, Ordering::Relaxed);
                 send_if_changed(&self.0.present, true);
                 Ok(Some(index))
             }
-            Err(NetError::NoInterface(_)) => {
+            Err(NetlinkError::NoInterface(_)) => {
                 send_if_changed(&self.0.present, false);
                 let last = self.0.last_index.load(Ordering::Relaxed);
                 Ok((last != 0).then_some(last))
@@ -180,7 +180,7 @@ impl Addresses {
         vip: Vip,
         lifetime_s: u32,
         applies: impl Fn(u32) -> bool,
-    ) -> Result<(), NetError> {
+    ) -> Result<(), NetlinkError> {
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {
                 return Ok(());
@@ -208,10 +208,10 @@ async fn is_on(interface: &str, vip: Vip) -> bool {
 }
 
 /// Returns whether `interface` had `vip`.
-async fn remove_entries(interface: &str, vip: Vip) -> Result<bool, NetError> {
+async fn remove_entries(interface: &str, vip: Vip) -> Result<bool, NetlinkError> {
     ask(|handle| async move {
         let index = match find_interface(&handle, interface).await {
-            Err(NetError::NoInterface(_)) => return Ok(false),
+            Err(NetlinkError::NoInterface(_)) => return Ok(false),
             found => found?,
         };
         let found = list(&handle, index, &[vip]).await?;
@@ -224,14 +224,14 @@ async fn remove_entries(interface: &str, vip: Vip) -> Result<bool, NetError> {
     .await
 }
 
-impl Interface for Addresses {
+impl VipInterface for KernelVipInterface {
     /// If the address already exists, adopts it and resets its lifetime. Makes a single attempt, with a one-second
     /// timeout.
-    async fn add(&self, vip: Vip, _permit: &Permit) -> Result<(), NetError> {
+    async fn add(&self, vip: Vip, _permit: &Permit) -> Result<(), NetlinkError> {
         self.restore(vip).await
     }
 
-    async fn restore(&self, vip: Vip) -> Result<(), NetError> {
+    async fn restore(&self, vip: Vip) -> Result<(), NetlinkError> {
         ask(|handle| async move {
             let index = find_interface(&handle, &self.0.interface).await?;
             set(&handle, index, vip, vip.prefix_len(), &self.0.interface, self.0.lifetime_s).await
@@ -239,18 +239,22 @@ impl Interface for Addresses {
         .await
     }
 
-    async fn renew(&self, vip: Vip) -> Result<(), NetError> {
+    async fn renew(&self, vip: Vip) -> Result<(), NetlinkError> {
         self.set_lifetime(vip, self.0.lifetime_s, |_| true).await
     }
 
-    async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetError> {
+    async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetlinkError> {
         let lifetime_s = u32::try_from(lifetime.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         self.set_lifetime(vip, lifetime_s, |left_s| left_s > lifetime_s).await
     }
 
     /// Resets the address's connections, and then removes it regardless of its prefix length, even if the interface was
     /// renamed. Makes a single attempt, with a one-second timeout.
-    async fn remove(&self, vip: Vip, on_reset: impl FnOnce(usize) + Send + 'static) -> Result<(), NetError> {
+    async fn remove(
+        &self,
+        vip: Vip,
+        on_reset: impl FnOnce(usize) + Send + 'static,
+    ) -> Result<(), NetlinkError> {
         close_connections(vip, on_reset).await;
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {
@@ -274,7 +278,7 @@ async fn close_connections(vip: Vip, on_reset: impl FnOnce(usize) + Send + 'stat
         let _shared = sockets::CLOSING.read();
         sockets::close(&[vip], |listed| on_reset(listed.len()))
     });
-    let why = match tokio::time::timeout(CLOSE_WAIT, close).await {
+    let why = match tokio::time::timeout(CONNECTION_CLOSE_WAIT, close).await {
         Ok(Ok(Ok(_))) => return,
         Ok(Ok(Err(error))) => error.to_string(),
         Ok(Err(error)) => error.to_string(),

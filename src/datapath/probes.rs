@@ -16,12 +16,12 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
 use vipd_engine::decide::timing::{
-    ANSWER_TIMEOUT, PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT,
+    HAPROXY_RESPONSE_TIMEOUT, PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT,
 };
-use vipd_engine::decide::{OwnSockets, Ports, ProbePlan, ProbeView, Stalls};
+use vipd_engine::decide::{HaproxyStallTracker, ListenerTracker, PortProbePlan, PortProbeView, ProbedPorts};
 use vipd_model::{Name, PortSet, Time};
-use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::{File, OwnPorts, Wanted};
+use vipd_net::ports::{ClientsByPort, PortProber};
+use vipd_net::service::{HaproxyServiceConfig, OwnServicePorts, WantedServicePorts};
 use vipd_runtime::clock;
 use vipd_runtime::{self as runtime, until};
 
@@ -54,15 +54,15 @@ const QUEUE_MEMORY: Duration = Duration::from_secs(15);
 /// Clients have stopped arriving once no new one has connected for this long.
 const ARRIVAL_MEMORY: Duration = Duration::from_secs(3);
 
-pub struct Task<P> {
+pub struct PortProbeTask<P> {
     pub prober: P,
-    pub plan: watch::Receiver<ProbePlan>,
-    pub view: watch::Sender<ProbeView>,
+    pub plan: watch::Receiver<PortProbePlan>,
+    pub view: watch::Sender<PortProbeView>,
 }
 
 /// The probe state of one port.
 #[derive(Default)]
-struct Port {
+struct PortProbeState {
     has_answered: bool,
     misses: u32,
     /// The latest probe has failed without a timeout.
@@ -72,7 +72,7 @@ struct Port {
     is_in_flight: bool,
 }
 
-impl Port {
+impl PortProbeState {
     fn is_closed(&self) -> bool {
         self.misses >= PORT_PROBE_MISSES
     }
@@ -90,7 +90,7 @@ impl Port {
     }
 }
 
-impl<P: Prober> Task<P> {
+impl<P: PortProber> PortProbeTask<P> {
     /// Runs until the process exits.
     pub async fn run(self) {
         tokio::join!(
@@ -98,7 +98,11 @@ impl<P: Prober> Task<P> {
             self.probe_others(),
             self.ask_haproxys(),
             self.sample_while_suspected(),
-            self.run_while(|plan| plan.is_full, Self::watch_queues, |view| view.is_nobody_waiting = false),
+            self.run_while(
+                |plan| plan.is_at_maxconn,
+                Self::watch_queues,
+                |view| view.is_nobody_waiting = false
+            ),
             self.run_while(
                 |plan| plan.watches_arrivals,
                 Self::watch_arrivals,
@@ -111,8 +115,8 @@ impl<P: Prober> Task<P> {
     /// members keep probing those ports and find them closed.
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
-        let mut sockets = OwnSockets::default();
-        let relevant = |plan: &ProbePlan| {
+        let mut sockets = ListenerTracker::default();
+        let relevant = |plan: &PortProbePlan| {
             let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
             (
                 plan.lists_ports,
@@ -126,10 +130,12 @@ impl<P: Prober> Task<P> {
             let (plan, began) = (plans.borrow_and_update().clone(), clock::now());
             let (listed, until_settled) = (relevant(&plan), sockets.follow(began, &plan));
             if plan.lists_ports {
-                let wanted =
-                    Wanted { named: plan.named_ports.clone(), private_ips: plan.private_ips.clone() };
-                let File { binds, check_intervals } = self.prober.file().await;
-                let OwnPorts { mut addresses, mut parts, frontends } =
+                let wanted = WantedServicePorts {
+                    named: plan.named_ports.clone(),
+                    private_ips: plan.private_ips.clone(),
+                };
+                let HaproxyServiceConfig { binds, check_intervals } = self.prober.file().await;
+                let OwnServicePorts { mut addresses, mut parts, frontends } =
                     self.prober.own_ports(wanted, &binds).await;
                 let mut redirected = BTreeSet::new();
                 if sockets.has_lost_socket(&parts) {
@@ -156,10 +162,10 @@ impl<P: Prober> Task<P> {
 
     async fn probe_others(&self) {
         let mut plans = self.plan.clone();
-        let mut ports: BTreeMap<(Name, SocketAddr), Port> = BTreeMap::new();
+        let mut ports: BTreeMap<(Name, SocketAddr), PortProbeState> = BTreeMap::new();
         let mut probes = FuturesUnordered::new();
         loop {
-            let ProbePlan { targets, expected_ports, .. } = plans.borrow_and_update().clone();
+            let PortProbePlan { targets, expected_ports, .. } = plans.borrow_and_update().clone();
             let now = clock::now();
             let is_listed = |(name, address): &(Name, SocketAddr)| {
                 targets.get(name).is_some_and(|(all, _)| all.contains(address))
@@ -185,9 +191,9 @@ impl<P: Prober> Task<P> {
                 }
             }
             let refusing = refusing(ports.iter().filter(|(key, _)| is_listed(key)));
-            self.change_view(|view| (view.ports, view.refusing) = (found, refusing));
+            self.change_view(|view| (view.ports, view.refusing_members) = (found, refusing));
             let is_outdated =
-                |plan: &ProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
+                |plan: &PortProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
             tokio::select! {
                 biased;
                 Some((key, outcome)) = probes.next() => if let Some(port) = ports.get_mut(&key) {
@@ -209,7 +215,7 @@ impl<P: Prober> Task<P> {
     /// Asks the HAProxy of each unattended member once a second, and again at once after its first stall.
     async fn ask_haproxys(&self) {
         let mut plans = self.plan.clone();
-        let mut stalls = Stalls::default();
+        let mut stalls = HaproxyStallTracker::default();
         loop {
             let (unattended, began) = (plans.borrow_and_update().unattended.clone(), clock::now());
             self.change_view(|view| view.haproxy_answers.retain(|name, _| unattended.contains(name)));
@@ -235,7 +241,7 @@ impl<P: Prober> Task<P> {
         let (addresses, _) = self.plan.borrow().targets.get(name)?.clone();
         let addresses = addresses.into_iter().filter(|address| open.contains(address.port()));
         let mut answers: FuturesUnordered<_> =
-            addresses.map(|address| self.prober.is_answered(address, ANSWER_TIMEOUT)).collect();
+            addresses.map(|address| self.prober.is_answered(address, HAPROXY_RESPONSE_TIMEOUT)).collect();
         let mut best = None;
         while best != Some(true)
             && let Some(answer) = answers.next().await
@@ -268,7 +274,7 @@ impl<P: Prober> Task<P> {
     /// Lists the clients' connections repeatedly. If a connection has appeared since the previous listing, its local
     /// port must still be completing handshakes.
     async fn sample(&self) {
-        let (mut known, mut pause): (Option<Clients>, _) = (None, FIRST_SAMPLE_INTERVAL);
+        let (mut known, mut pause): (Option<ClientsByPort>, _) = (None, FIRST_SAMPLE_INTERVAL);
         let mut handshakes = BTreeMap::new();
         loop {
             let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
@@ -292,9 +298,9 @@ impl<P: Prober> Task<P> {
     /// Runs `task` whenever the plan wants it, and calls `reset` after each run.
     async fn run_while<'a, F: Future<Output = ()>>(
         &'a self,
-        is_wanted: fn(&ProbePlan) -> bool,
+        is_wanted: fn(&PortProbePlan) -> bool,
         task: fn(&'a Self) -> F,
-        reset: fn(&mut ProbeView),
+        reset: fn(&mut PortProbeView),
     ) {
         let mut plans = self.plan.clone();
         loop {
@@ -328,7 +334,7 @@ impl<P: Prober> Task<P> {
 
     /// Looks whether new clients still connect.
     async fn watch_arrivals(&self) {
-        let (mut known, mut arrived_at) = (Clients::new(), None);
+        let (mut known, mut arrived_at) = (ClientsByPort::new(), None);
         loop {
             let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
             if let Some(found) = self.prober.clients(private_ips).await {
@@ -343,7 +349,7 @@ impl<P: Prober> Task<P> {
         }
     }
 
-    fn change_view(&self, change: impl FnOnce(&mut ProbeView)) {
+    fn change_view(&self, change: impl FnOnce(&mut PortProbeView)) {
         self.view.send_if_modified(|view| {
             let before = view.clone();
             change(view);
@@ -353,7 +359,9 @@ impl<P: Prober> Task<P> {
 }
 
 /// One refused port is not enough. A closed port is probed rarely, so its refusal may date from before a pause.
-fn refusing<'a>(probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>) -> BTreeSet<Name> {
+fn refusing<'a>(
+    probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a PortProbeState)>,
+) -> BTreeSet<Name> {
     let mut members = BTreeMap::new();
     for ((name, _), port) in probed.filter(|(_, port)| port.has_answered) {
         *members.entry(name).or_insert(true) &= port.is_refused;
@@ -364,30 +372,34 @@ fn refusing<'a>(probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>
 /// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses, and as
 /// unanswered if it is `expected` and has never answered at any.
 fn summary<'a>(
-    probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>,
+    probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a PortProbeState)>,
     expected: PortSet,
-) -> BTreeMap<Name, Ports> {
+) -> BTreeMap<Name, ProbedPorts> {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    enum State {
+    enum PortReachability {
         Unanswered,
         Open,
         Closed,
     }
-    let mut members: BTreeMap<&Name, BTreeMap<u16, State>> = BTreeMap::new();
+    let mut members: BTreeMap<&Name, BTreeMap<u16, PortReachability>> = BTreeMap::new();
     for ((name, address), port) in probed {
         let state = match (port.has_answered, port.is_closed()) {
-            (true, false) => State::Open,
-            (true, true) => State::Closed,
-            (false, true) if expected.contains(address.port()) => State::Unanswered,
+            (true, false) => PortReachability::Open,
+            (true, true) => PortReachability::Closed,
+            (false, true) if expected.contains(address.port()) => PortReachability::Unanswered,
             (false, _) => continue,
         };
         let known = members.entry(name).or_default().entry(address.port()).or_insert(state);
         *known = state.max(*known);
     }
-    let ports = |all: &BTreeMap<u16, State>| {
+    let ports = |all: &BTreeMap<u16, PortReachability>| {
         let those =
             |wanted| all.iter().filter(|(_, state)| **state == wanted).map(|(port, _)| *port).collect();
-        Ports { open: those(State::Open), closed: those(State::Closed), unanswered: those(State::Unanswered) }
+        ProbedPorts {
+            open: those(PortReachability::Open),
+            closed: those(PortReachability::Closed),
+            unanswered: those(PortReachability::Unanswered),
+        }
     };
     members.into_iter().map(|(name, all)| (name.clone(), ports(&all))).collect()
 }
@@ -399,9 +411,9 @@ mod tests {
     #[test]
     fn a_member_refuses_only_if_all_its_known_ports_do() {
         let key = |port| ("az-a".parse().unwrap(), SocketAddr::from(([10, 0, 1, 10], port)));
-        let refused = Port { has_answered: true, is_refused: true, ..Port::default() };
+        let refused = PortProbeState { has_answered: true, is_refused: true, ..PortProbeState::default() };
         for (has_answered, is_refused, count) in [(true, true, 1), (true, false, 0), (false, false, 1)] {
-            let other = Port { has_answered, is_refused, ..Port::default() };
+            let other = PortProbeState { has_answered, is_refused, ..PortProbeState::default() };
             assert_eq!(refusing([(&key(80), &refused), (&key(443), &other)].into_iter()).len(), count);
         }
     }

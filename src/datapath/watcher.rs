@@ -7,12 +7,12 @@ use rtnetlink::packet_route::RouteNetlinkMessage as Message;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::Addresses;
-use super::addresses::Seen;
+use super::KernelVipInterface;
+use super::addresses::VipListing;
 use vipd_model::Vip;
-use vipd_net::NetError;
+use vipd_net::NetlinkError;
 use vipd_net::monitor::{
-    LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe_if, wait_for_change,
+    LISTING_INTERVAL, LISTING_PAUSE, NetlinkMonitor, RETRY_PAUSE, subscribe_if, wait_for_change,
 };
 use vipd_runtime::send_if_changed;
 
@@ -21,7 +21,7 @@ const GROUPS: [MulticastGroup; 3] =
     [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
 
 /// Subscribes to the changes of the VIPs' interface. On a host with containers, most changes concern other interfaces.
-pub(super) fn subscribe(addresses: &Addresses) -> Result<Monitor, NetError> {
+pub(super) fn subscribe(addresses: &KernelVipInterface) -> Result<NetlinkMonitor, NetlinkError> {
     let addresses = addresses.clone();
     subscribe_if(&GROUPS, move |message| {
         // While the interface is missing, any other one may get its name.
@@ -36,9 +36,9 @@ pub(super) fn subscribe(addresses: &Addresses) -> Result<Monitor, NetError> {
 
 /// Lists the addresses after each change and publishes them on `tx`, until all receivers are dropped.
 pub(super) async fn run(
-    addresses: Addresses,
-    monitor: Monitor,
-    first: Seen,
+    addresses: KernelVipInterface,
+    monitor: NetlinkMonitor,
+    first: VipListing,
     tx: watch::Sender<BTreeSet<Vip>>,
 ) {
     tokio::select! {
@@ -48,9 +48,9 @@ pub(super) async fn run(
 }
 
 async fn follow(
-    addresses: &Addresses,
-    mut monitor: Monitor,
-    mut last: Seen,
+    addresses: &KernelVipInterface,
+    mut monitor: NetlinkMonitor,
+    mut last: VipListing,
     tx: &watch::Sender<BTreeSet<Vip>>,
 ) {
     let mut had_interface = true;
@@ -66,7 +66,7 @@ async fn follow(
             }
         }
         let mut have_vips_changed = false;
-        wait = match addresses.look().await {
+        wait = match addresses.list_vips().await {
             Ok(seen) => {
                 tell(addresses, &last.without_lifetime, &seen.without_lifetime);
                 addresses.wait_until_set_up(&seen.vips - &last.vips).await;
@@ -96,7 +96,7 @@ async fn follow(
 
 /// Warns about each VIP that has become a permanent address since the last listing (FAULTS 72). The next refresh gives
 /// the address a finite lifetime again.
-fn tell(addresses: &Addresses, before: &BTreeSet<Vip>, now: &BTreeSet<Vip>) {
+fn tell(addresses: &KernelVipInterface, before: &BTreeSet<Vip>, now: &BTreeSet<Vip>) {
     for vip in now.difference(before) {
         warn!(
             %vip,

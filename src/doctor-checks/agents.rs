@@ -5,8 +5,8 @@
 //! Agents are detected by their systemd units and control groups. vipd cannot see their processes, because it runs with
 //! `ProtectProc=invisible`.
 
-use super::finding::{Finding, Level};
-use super::host::{Root, runs};
+use super::finding::{DoctorFinding, FindingLevel};
+use super::host::{FilesystemRoot, runs};
 
 const CHECK: &str = "network-agent";
 
@@ -16,7 +16,7 @@ const MOVE_TO_LO: &str =
     "set vip.interface = \"lo\" for every member, and restart vipd there, the owner last";
 
 /// Returns true if `unit` is enabled for any systemd target.
-fn enabled(root: &Root, unit: &str) -> bool {
+fn enabled(root: &FilesystemRoot, unit: &str) -> bool {
     let wants = root.names("etc/systemd/system");
     wants
         .iter()
@@ -24,20 +24,24 @@ fn enabled(root: &Root, unit: &str) -> bool {
 }
 
 /// A program that configures the host's ENIs to match their settings in EC2.
-struct Agent {
+struct NetworkAgent {
     name: &'static str,
     units: &'static [&'static str],
     files: &'static [&'static str],
 }
 
-const AGENTS: [Agent; 3] = [
-    Agent { name: "nm-cloud-setup", units: &["nm-cloud-setup.timer", "nm-cloud-setup.service"], files: &[] },
-    Agent {
+const AGENTS: [NetworkAgent; 3] = [
+    NetworkAgent {
+        name: "nm-cloud-setup",
+        units: &["nm-cloud-setup.timer", "nm-cloud-setup.service"],
+        files: &[],
+    },
+    NetworkAgent {
         name: "cloud-netconfig",
         units: &["cloud-netconfig.timer", "cloud-netconfig.service"],
         files: &[],
     },
-    Agent {
+    NetworkAgent {
         name: "amazon-ec2-net-utils",
         units: &[],
         files: &[
@@ -48,8 +52,8 @@ const AGENTS: [Agent; 3] = [
 ];
 
 /// Reports each network agent on this host, and whether it may remove a VIP from `interface`.
-pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
-    let is_here = |agent: &&Agent| {
+pub fn agents(root: &FilesystemRoot, interface: &str) -> Vec<DoctorFinding> {
+    let is_here = |agent: &&NetworkAgent| {
         agent.units.iter().any(|unit| enabled(root, unit) || root.exists(&running(unit)))
             || agent.files.iter().any(|file| root.exists(file))
     };
@@ -62,9 +66,11 @@ pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
             {
                 managed_lo(&file)
             }
-            "lo" => Finding::ok(CHECK, format!("{name} is here; the VIP is on lo, which it leaves alone")),
-            _ => Finding::new(
-                Level::Warn,
+            "lo" => {
+                DoctorFinding::ok(CHECK, format!("{name} is here; the VIP is on lo, which it leaves alone"))
+            }
+            _ => DoctorFinding::new(
+                FindingLevel::Warn,
                 CHECK,
                 format!("{name} is here, and may manage {interface}, where the VIP is"),
                 WHY,
@@ -73,7 +79,7 @@ pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
         })
         .collect();
     if found.is_empty() {
-        found.push(Finding::ok(CHECK, "none that is known to take addresses away"));
+        found.push(DoctorFinding::ok(CHECK, "none that is known to take addresses away"));
     }
     found
 }
@@ -83,7 +89,7 @@ const NETWORK: [&str; 3] = ["etc/systemd/network", "run/systemd/network", "usr/l
 
 /// Returns the `.network` file that would make systemd-networkd remove the VIP from `lo`. If there is no such file,
 /// systemd-networkd leaves the VIP alone.
-fn lo_of_networkd(root: &Root) -> Option<String> {
+fn lo_of_networkd(root: &FilesystemRoot) -> Option<String> {
     let files = root.merged(&NETWORK.map(str::to_owned), ".network").into_iter();
     let mut files = files.map(|file| (root.with_drop_ins(&file, &NETWORK), file));
     // The first file that matches an interface is the one that counts (systemd.network(5)).
@@ -128,11 +134,11 @@ fn values<'a>(text: &'a str, section: &str, key: &str) -> Vec<&'a str> {
 
 /// Warns that systemd-networkd manages `lo`. In that case systemd 257 removes every address that it did not add itself,
 /// except 127.0.0.1 and ::1.
-fn managed_lo(file: &str) -> Finding {
-    Finding::new(
-        Level::Warn,
+fn managed_lo(file: &str) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         CHECK,
-        format!("{} makes systemd-networkd manage lo, where the VIP is", Root::shown(file)),
+        format!("{} makes systemd-networkd manage lo, where the VIP is", FilesystemRoot::shown(file)),
         WHY,
         format!(
             "KeepConfiguration=static below [Network] in /etc/systemd/network/{}.d/vip.conf; then networkctl reload",

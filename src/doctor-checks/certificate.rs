@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use super::finding::{Finding, Level};
-use super::host::Root;
+use super::finding::{DoctorFinding, FindingLevel};
+use super::host::FilesystemRoot;
 use vipd_config::Config;
 use vipd_model::WallMs;
-use vipd_transport::tls::{Lifetime, describe, next_update};
+use vipd_transport::tls::{CertificateLifetime, describe, next_update};
 
 const CHECK: &str = "tls";
 
-pub fn tls(root: &Root, config: &Config, now: WallMs) -> Vec<Finding> {
+pub fn tls(root: &FilesystemRoot, config: &Config, now: WallMs) -> Vec<DoctorFinding> {
     if config.tls.insecure {
-        return vec![Finding::new(
-            Level::Warn,
+        return vec![DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             "tls.insecure is on",
             "whoever reaches the peer port can vote, and whoever reaches the operators' port can move the VIP",
@@ -25,7 +25,7 @@ pub fn tls(root: &Root, config: &Config, now: WallMs) -> Vec<Finding> {
     let pem = config.tls.cert.as_deref().and_then(read);
     // The first certificate in the file is the member's own. The rest are the chain to the CA.
     let own = pem.and_then(|pem| describe(pem.as_bytes()).ok()?.into_iter().next());
-    let lifetime = own.map(|own| Lifetime { from: own.from, until: own.until });
+    let lifetime = own.map(|own| CertificateLifetime { from: own.from, until: own.until });
     let mut all = vec![validity(&shown(config.tls.cert.as_ref()), now, lifetime)];
     if let Some(path) = &config.tls.crl {
         let next = read(path).ok_or(()).and_then(|pem| next_update(pem.as_bytes()).map_err(|_| ()));
@@ -35,11 +35,11 @@ pub fn tls(root: &Root, config: &Config, now: WallMs) -> Vec<Finding> {
 }
 
 /// Checks how long this member's certificate is valid. `lifetime` is `None` if the file could not be read.
-pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding {
+pub fn validity(path: &str, now: WallMs, lifetime: Option<CertificateLifetime>) -> DoctorFinding {
     let mend = "issue a new certificate with vipctl certs or your CA, then systemctl reload vipd";
     let Some(lifetime) = lifetime else {
-        return Finding::new(
-            Level::Warn,
+        return DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("{path} cannot be read"),
             "when this member's certificate expires is not known",
@@ -47,8 +47,8 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
         );
     };
     if now < lifetime.from {
-        return Finding::new(
-            Level::Fail,
+        return DoctorFinding::new(
+            FindingLevel::Fail,
             CHECK,
             format!("the certificate in {path} is valid from {} on", lifetime.from.rfc3339()),
             "the other members refuse this one until then: it neither votes nor becomes the owner",
@@ -57,47 +57,48 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
     }
     let ending = lifetime.ending(now);
     if lifetime.until <= now {
-        Finding::new(
-            Level::Fail,
+        DoctorFinding::new(
+            FindingLevel::Fail,
             CHECK,
             format!("the certificate in {path} has expired"),
             "the other members refuse this one: it neither votes nor becomes the owner",
             mend,
         )
     } else if lifetime.warning(now).is_some() {
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("the certificate in {path} {ending}"),
             "once it has expired the other members refuse this one",
             mend,
         )
     } else {
-        Finding::ok(CHECK, format!("the certificate in {path} {ending}"))
+        DoctorFinding::ok(CHECK, format!("the certificate in {path} {ending}"))
     }
 }
 
 /// Checks whether a revocation list is up to date. `next` is when the list's next update is due: `Some(None)` if the
 /// list names no time, and `None` if the file could not be read.
-pub fn list(path: &str, now: WallMs, next: Option<Option<WallMs>>) -> Finding {
+pub fn list(path: &str, now: WallMs, next: Option<Option<WallMs>>) -> DoctorFinding {
     match next {
-        None => Finding::new(
-            Level::Warn,
+        None => DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("{path} cannot be read"),
             "which certificates are taken back is known as of the last start or reload alone",
             "see that tls.crl names a PEM file of lists which vipd may read",
         ),
-        Some(Some(next)) if next <= now => Finding::new(
-            Level::Warn,
+        Some(Some(next)) if next <= now => DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("the revocation list in {path} should have been renewed by {}", next.rfc3339()),
             "what it names is refused as before; what was taken back since is let in",
             "vipctl certs revoke --dir PKI, or your CA's new list, in its place; then systemctl reload vipd",
         ),
-        Some(Some(next)) => {
-            Finding::ok(CHECK, format!("the revocation list in {path} is good until {}", next.rfc3339()))
-        }
-        Some(None) => Finding::ok(CHECK, format!("the revocation list in {path} names no end")),
+        Some(Some(next)) => DoctorFinding::ok(
+            CHECK,
+            format!("the revocation list in {path} is good until {}", next.rfc3339()),
+        ),
+        Some(None) => DoctorFinding::ok(CHECK, format!("the revocation list in {path} names no end")),
     }
 }

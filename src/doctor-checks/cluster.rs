@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::finding::{Finding, Level};
+use super::finding::{DoctorFinding, FindingLevel};
 use super::problems;
-use vipd_api::config_drift::{Setting, differences, health_differences};
-use vipd_api::problem::{Kind, Names};
+use vipd_api::config_drift::{SharedSetting, differences, health_differences};
+use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto;
 use vipd_api::relay;
 use vipd_api::routes::{crossing, is_zonal};
@@ -21,7 +21,7 @@ pub fn judge(status: &proto::Status, examined: &BTreeSet<String>) -> Vec<proto::
     }
     // `settings` and `majority` say more than these two kinds.
     let mut listed: Vec<_> = status.problem_details.iter().collect();
-    listed.retain(|problem| !matches!(problem.kind(), Kind::SettingsDiffer | Kind::SmallGroup));
+    listed.retain(|problem| !matches!(problem.kind(), ProblemKind::SettingsDiffer | ProblemKind::SmallGroup));
     // `status` expects a table without a zone to cross zones.
     let without_zone = crossing(status, |route| route.zone.is_none());
     let listed = listed.into_iter().chain(&without_zone);
@@ -32,7 +32,7 @@ pub fn judge(status: &proto::Status, examined: &BTreeSet<String>) -> Vec<proto::
     all.extend(own.into_iter().map(|finding| finding.of("")));
     for (check, text) in passed(status) {
         if !all.iter().any(|found| found.check == check) {
-            all.push(Finding::ok(check, text).of(""));
+            all.push(DoctorFinding::ok(check, text).of(""));
         }
     }
     all
@@ -64,9 +64,9 @@ fn passed(status: &proto::Status) -> Vec<(&'static str, String)> {
 }
 
 /// The finding for a member that belongs to no cluster yet.
-pub fn none(waits: &str) -> Finding {
-    Finding::new(
-        Level::Fail,
+pub fn none(waits: &str) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Fail,
         "group",
         format!("this member belongs to no running cluster yet: {waits}"),
         "this member neither votes nor takes over; without any cluster the routes stay as they are",
@@ -77,9 +77,9 @@ pub fn none(waits: &str) -> Finding {
 }
 
 /// The finding for a running host that is not a member of any cluster.
-fn outside() -> Finding {
-    Finding::new(
-        Level::Fail,
+fn outside() -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Fail,
         "group",
         "this host is not a member of the cluster yet",
         "it does not vote and cannot take over",
@@ -90,9 +90,9 @@ fn outside() -> Finding {
 }
 
 /// Reports that the member's region and network interface are unknown, because IMDS has not responded.
-pub fn nowhere(waits: &str) -> Finding {
-    Finding::new(
-        Level::Fail,
+pub fn nowhere(waits: &str) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Fail,
         "metadata",
         format!("region and network interface are not known, so that EC2 was not asked: {waits}"),
         "this member takes no part until IMDS answers",
@@ -106,13 +106,13 @@ fn voters(status: &proto::Status) -> Vec<&proto::Member> {
 }
 
 /// Checks that the cluster would still have a quorum if the owner failed.
-fn majority(status: &proto::Status) -> Finding {
+fn majority(status: &proto::Status) -> DoctorFinding {
     let check = "quorum";
     let voters = voters(status);
     let reached = voters.iter().filter(|m| m.reachable).count();
     let (n, need) = (voters.len(), voters.len() / 2 + 1);
     if reached > need {
-        return Finding::ok(check, format!("{reached} of {n} members answer; {need} are a majority"));
+        return DoctorFinding::ok(check, format!("{reached} of {n} members answer; {need} are a majority"));
     }
     let mend = if n < 3 && reached == n && status.set_up_by_init {
         "add members until there are three, a witness will do: vipctl init ADDRESS, and then apply.sh"
@@ -122,8 +122,8 @@ fn majority(status: &proto::Status) -> Finding {
     } else {
         "bring back the members that do not answer: systemctl status vipd there"
     };
-    Finding::new(
-        Level::Fail,
+    DoctorFinding::new(
+        FindingLevel::Fail,
         check,
         match n {
             1 => "one member only".to_owned(),
@@ -132,7 +132,7 @@ fn majority(status: &proto::Status) -> Finding {
                 format!("only {reached} of {n} members answer, and a majority needs {need}")
             }
             _ => {
-                let silent = Names::of(voters.iter().filter(|m| !m.reachable).map(|m| &m.name));
+                let silent = NameList::of(voters.iter().filter(|m| !m.reachable).map(|m| &m.name));
                 format!(
                     "one more lost member would end the majority: {silent} {} not answer",
                     silent.pick("does", "do")
@@ -145,13 +145,13 @@ fn majority(status: &proto::Status) -> Finding {
 }
 
 /// Checks that the owner considers at least one other member fit to take over.
-fn targets(status: &proto::Status) -> Finding {
+fn targets(status: &proto::Status) -> DoctorFinding {
     let (check, mend) =
         ("targets", "see each member's own findings; vipctl undrain NAME for one that is drained");
     let why = "the next failover would go to a member that does not serve, or to none";
     let Some(owner) = &status.owner else {
-        return Finding::new(
-            Level::Fail,
+        return DoctorFinding::new(
+            FindingLevel::Fail,
             "state",
             "nobody owns the VIP",
             "the routes stay as they are",
@@ -160,8 +160,8 @@ fn targets(status: &proto::Status) -> Finding {
     };
     let others: Vec<_> = status.members.iter().filter(|m| m.name != *owner).collect();
     if !others.is_empty() && others.iter().all(|m| m.unfit.is_none()) {
-        return Finding::new(
-            Level::Warn,
+        return DoctorFinding::new(
+            FindingLevel::Warn,
             check,
             format!("who could take over is not known without {owner}"),
             why,
@@ -175,15 +175,21 @@ fn targets(status: &proto::Status) -> Finding {
         let reasons =
             Vec::from_iter(others.iter().filter_map(|m| Some(cut(m.unfit.as_ref()?, UNFIT_MAX)))).join("; ");
         let reasons = if others.is_empty() { "the cluster has one member" } else { &reasons };
-        return Finding::new(Level::Fail, check, format!("nobody is fit to take over: {reasons}"), why, mend);
+        return DoctorFinding::new(
+            FindingLevel::Fail,
+            check,
+            format!("nobody is fit to take over: {reasons}"),
+            why,
+            mend,
+        );
     }
     let drained: Vec<_> = others.iter().filter(|m| m.drained).map(|m| &m.name).collect();
     if drained.is_empty() {
-        return Finding::ok(check, format!("fit to take over: {fit}"));
+        return DoctorFinding::ok(check, format!("fit to take over: {fit}"));
     }
-    let found = format!("fit to take over: {fit}; drained: {}", Names::of(drained));
-    Finding::new(
-        Level::Warn,
+    let found = format!("fit to take over: {fit}; drained: {}", NameList::of(drained));
+    DoctorFinding::new(
+        FindingLevel::Warn,
         check,
         found,
         "the cluster tolerates fewer failures than it was built for",
@@ -191,13 +197,13 @@ fn targets(status: &proto::Status) -> Finding {
     )
 }
 
-fn unexamined(member: &proto::Member) -> Finding {
+fn unexamined(member: &proto::Member) -> DoctorFinding {
     let mend = format!("on {}: systemctl status vipd; vipctl doctor; vipctl --version", member.name);
     let found = format!("{} does not answer the doctor", member.name);
-    Finding::new(Level::Warn, "reach", found, "what is wrong with it is not known", mend)
+    DoctorFinding::new(FindingLevel::Warn, "reach", found, "what is wrong with it is not known", mend)
 }
 
-fn zones(status: &proto::Status) -> Option<Finding> {
+fn zones(status: &proto::Status) -> Option<DoctorFinding> {
     let check = "zones";
     let voters = voters(status);
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -210,11 +216,12 @@ fn zones(status: &proto::Status) -> Option<Finding> {
     }
     let majority = voters.len() / 2 + 1;
     Some(match zones.iter().find(|(_, n)| voters.len() - **n < majority) {
-        None => {
-            Finding::ok(check, format!("the majority survives the loss of any zone ({} zones)", zones.len()))
-        }
-        Some((zone, n)) => Finding::new(
-            Level::Warn,
+        None => DoctorFinding::ok(
+            check,
+            format!("the majority survives the loss of any zone ({} zones)", zones.len()),
+        ),
+        Some((zone, n)) => DoctorFinding::new(
+            FindingLevel::Warn,
             check,
             format!("{n} of {} members are in {zone}", voters.len()),
             "the loss of that zone is the loss of the majority: the VIP would stay where it is",
@@ -224,43 +231,49 @@ fn zones(status: &proto::Status) -> Option<Finding> {
 }
 
 /// Compares the settings that must be equal on all members (FAULTS 62).
-fn settings(status: &proto::Status) -> Vec<Finding> {
+fn settings(status: &proto::Status) -> Vec<DoctorFinding> {
     let mut all: Vec<_> = differences(&status.members)
         .into_iter()
         .chain(health_differences(&status.members))
         .map(|d| {
             let (level, why) = match d.what {
-                Setting::Routing => (Level::Warn, "the routing changes only when every member asks for it"),
-                Setting::Vips | Setting::ElasticIps | Setting::Tables => {
-                    (Level::Fail, "after a move some VIP or table would be left where it was")
+                SharedSetting::Routing => {
+                    (FindingLevel::Warn, "the routing changes only when every member asks for it")
                 }
-                Setting::Timings => {
-                    (Level::Warn, "the shortest lease counts; a failover takes as long as the longest")
+                SharedSetting::Vips | SharedSetting::ElasticIps | SharedSetting::Tables => {
+                    (FindingLevel::Fail, "after a move some VIP or table would be left where it was")
                 }
-                Setting::Health => {
-                    (Level::Warn, "the VIP may move to a member that does not notice the same fault")
+                SharedSetting::Timings => {
+                    (FindingLevel::Warn, "the shortest lease counts; a failover takes as long as the longest")
                 }
-                Setting::Policy => (Level::Warn, "the owner's counts: a move changes what the cluster does"),
+                SharedSetting::Health => {
+                    (FindingLevel::Warn, "the VIP may move to a member that does not notice the same fault")
+                }
+                SharedSetting::Policy => {
+                    (FindingLevel::Warn, "the owner's counts: a move changes what the cluster does")
+                }
             };
-            Finding::new(level, "configuration", d.to_string(), why, d.remedy(status.set_up_by_init))
+            DoctorFinding::new(level, "configuration", d.to_string(), why, d.remedy(status.set_up_by_init))
         })
         .collect();
     let versions: BTreeSet<&str> =
         status.members.iter().map(|m| m.version.as_str()).filter(|v| !v.is_empty()).collect();
-    if versions.len() > 1 && !status.problem_details.iter().any(|problem| problem.kind() == Kind::TooOld) {
+    if versions.len() > 1
+        && !status.problem_details.iter().any(|problem| problem.kind() == ProblemKind::TooOld)
+    {
         let versions: Vec<_> = versions.into_iter().collect();
-        all.push(Finding::new(
-            Level::Warn,
+        all.push(DoctorFinding::new(
+            FindingLevel::Warn,
             "configuration",
             format!("the members run different versions: {}", versions.join(", ")),
             "an upgrade stopped half way",
             "upgrade the rest, one member after the other, the owner last",
         ));
     }
-    let cut = Names::of(status.members.iter().filter(|m| m.settings_cut).map(|m| &m.name));
+    let cut = NameList::of(status.members.iter().filter(|m| m.settings_cut).map(|m| &m.name));
     if status.members.iter().any(|m| m.settings_cut) {
-        all.push(Finding::new(
-            Level::Warn,
+        all.push(DoctorFinding::new(
+            FindingLevel::Warn,
             "configuration",
             format!("the VIPs, route tables and [health] of {cut} were not compared, because they do not fit into a report"),
             "a difference in them would go unnoticed",

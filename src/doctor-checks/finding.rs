@@ -6,7 +6,7 @@ use vipd_model::Vip;
 /// How serious a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Level {
+pub enum FindingLevel {
     Ok,
     /// Something is wrong or could not be verified, but the next failover may still succeed.
     Warn,
@@ -16,7 +16,7 @@ pub enum Level {
 
 /// The clients that get no answer from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Blocked {
+pub enum BlockedClients {
     /// Those of one VIP, or of the Elastic IP that arrives at this secondary address.
     Address(Vip),
     Vips,
@@ -25,9 +25,9 @@ pub enum Blocked {
 
 /// The result of one check.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
+pub struct DoctorFinding {
     pub check: &'static str,
-    pub level: Level,
+    pub level: FindingLevel,
     /// The state that was found.
     pub finding: String,
     /// Why the finding matters. Empty if the check passed.
@@ -35,17 +35,17 @@ pub struct Finding {
     /// The command or configuration line that fixes the problem. Empty if the check passed.
     pub mend: String,
     /// Set if clients get no answer from this member, for a reason that `status` learns only from this finding.
-    pub blocks: Option<Blocked>,
+    pub blocks: Option<BlockedClients>,
 }
 
-impl Finding {
+impl DoctorFinding {
     pub fn ok(check: &'static str, finding: impl Into<String>) -> Self {
         let (why, mend) = (String::new(), String::new());
-        Self { check, level: Level::Ok, finding: finding.into(), why, mend, blocks: None }
+        Self { check, level: FindingLevel::Ok, finding: finding.into(), why, mend, blocks: None }
     }
 
     pub fn new(
-        level: Level,
+        level: FindingLevel,
         check: &'static str,
         finding: impl Into<String>,
         why: impl Into<String>,
@@ -55,12 +55,17 @@ impl Finding {
     }
 
     /// Marks a failure because of which `clients` get no answer. A warning is not certain enough for that.
-    pub fn blocking(self, clients: Blocked) -> Self {
-        Self { blocks: (self.level == Level::Fail).then_some(clients), ..self }
+    pub fn blocking(self, clients: BlockedClients) -> Self {
+        Self { blocks: (self.level == FindingLevel::Fail).then_some(clients), ..self }
     }
 
     /// Converts a problem from `status` into a finding with the same wording. `why` describes the consequence.
-    pub fn from_problem(level: Level, check: &'static str, problem: &proto::Problem, why: &str) -> Self {
+    pub fn from_problem(
+        level: FindingLevel,
+        check: &'static str,
+        problem: &proto::Problem,
+        why: &str,
+    ) -> Self {
         let remedy = Some(problem.full_remedy()).filter(|remedy| !remedy.is_empty());
         let mend = remedy
             .unwrap_or_else(|| "run vipctl status if this lasts for more than a few seconds".to_owned());

@@ -18,17 +18,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 pub use self::foreign_ports::foreign_ports;
-pub use self::loaded::{Inspection, Loaded, describe, detection_time, inspect, remedy, unknown_under_unit};
+pub use self::loaded::{
+    CfgLoadState, HaproxyCfgInspection, describe, detection_time, inspect, remedy, unknown_under_unit,
+};
 pub use self::settings::lacking_settings;
-use super::finding::{Blocked, Finding, Level};
-use super::host::{Root, binds_foreign_addresses, family};
+use super::finding::{BlockedClients, DoctorFinding, FindingLevel};
+use super::host::{FilesystemRoot, binds_foreign_addresses, family};
 use vipd_api::problem::first_few;
 use vipd_api::proto;
-use vipd_haproxy_cfg::Bind;
-use vipd_haproxy_cfg::files::{self, Files};
+use vipd_haproxy_cfg::BindLine;
+use vipd_haproxy_cfg::files::{self, HaproxyCfgFiles};
 use vipd_model::Vip;
 use vipd_net::service;
-use vipd_net::survey::{Listener, Network};
+use vipd_net::survey::{HostNetworkSnapshot, ListeningSocket};
 
 pub const CHECK: &str = "haproxy-bind";
 
@@ -39,74 +41,78 @@ const LINES_SHOWN: usize = 8;
 const SSH_PORT: u16 = 22;
 
 /// One finding for each VIP. The caller has removed vipd's own sockets from `network`.
-pub fn bind(root: &Root, network: &Network, vips: &[Vip]) -> Vec<Finding> {
+pub fn bind(root: &FilesystemRoot, network: &HostNetworkSnapshot, vips: &[Vip]) -> Vec<DoctorFinding> {
     bind_for_ports(root, network, vips, &BTreeSet::new())
 }
 
 /// Like [`bind`], but knows that clients use `service_ports`. Any other port might be only for statistics.
 pub fn bind_for_ports(
-    root: &Root,
-    network: &Network,
+    root: &FilesystemRoot,
+    network: &HostNetworkSnapshot,
     vips: &[Vip],
     service_ports: &BTreeSet<u16>,
-) -> Vec<Finding> {
-    let Files { config, unread, .. } = &*files::read(root);
+) -> Vec<DoctorFinding> {
+    let HaproxyCfgFiles { config, unread, .. } = &*files::read(root);
     let knows_all_binds = unread.is_empty() && !config.has_unknown_binds;
     let judge = |vip: &Vip| {
-        let listeners = Listeners::new(*vip, vips, config.service_binds(service_ports), network);
+        let listeners = VipListeners::new(*vip, vips, config.service_binds(service_ports), network);
         let is_refused = listeners.is_refused(service_ports, knows_all_binds);
         let nonlocal_bind = binds_foreign_addresses(root, *vip);
         let found = listeners.judge(nonlocal_bind, service_ports, is_refused, knows_all_binds);
-        if is_refused { found.blocking(Blocked::Address(*vip)) } else { found }
+        if is_refused { found.blocking(BlockedClients::Address(*vip)) } else { found }
     };
     vips.iter().map(judge).collect()
 }
 
 /// Returns the ports on which this member would serve clients, grouped by VIP.
-pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto::ServicePort> {
+pub fn service_ports(
+    root: &FilesystemRoot,
+    network: &HostNetworkSnapshot,
+    vips: &[Vip],
+) -> Vec<proto::ServicePort> {
     let files = files::read(root);
     let undeclared = BTreeSet::new();
     let ports =
-        |vip: &Vip| Listeners::new(*vip, vips, files.config.service_binds(&undeclared), network).ports();
+        |vip: &Vip| VipListeners::new(*vip, vips, files.config.service_binds(&undeclared), network).ports();
     vips.iter().flat_map(ports).collect()
 }
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
-pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
+pub fn ports(root: &FilesystemRoot) -> Option<Vec<RangeInclusive<u16>>> {
     let files = files::read(root);
     let ports = files.config.binds().filter(|bind| bind.is_public()).map(|bind| bind.ports.clone());
     ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
 
 /// The paths of the runtime sockets.
-pub fn sockets(root: &Root) -> Vec<String> {
+pub fn sockets(root: &FilesystemRoot) -> Vec<String> {
     files::read(root).config.sockets.clone()
 }
 
 /// Reads what HAProxy's configuration says about the service. Leaves out the `bind` lines whose ports are unknown. Also leaves out
 /// `log-forward`: its ports are probed, and so can move clients, only if they are declared.
-pub fn service_file(root: &Root) -> service::File {
+pub fn service_file(root: &FilesystemRoot) -> service::HaproxyServiceConfig {
     let files = files::read(root);
     let mut binds = Vec::new();
     for frontend in files.config.services() {
         for bind in frontend.binds.iter().filter(|bind| bind.is_public()) {
             let Some(ports) = bind.ports.clone() else { continue };
             let ip = bind.ip.filter(|ip| !ip.is_unspecified());
-            binds.push(service::Bind { ip, ports, frontend: frontend.name.clone() });
+            binds.push(service::FrontendBind { ip, ports, frontend: frontend.name.clone() });
         }
     }
-    service::File { binds, check_intervals: files.check_intervals.clone() }
+    service::HaproxyServiceConfig { binds, check_intervals: files.check_intervals.clone() }
 }
 
 /// Returns true if `bind` has a declared port, or if no port is declared.
-fn is_wanted(bind: &Bind, service_ports: &BTreeSet<u16>) -> bool {
+fn is_wanted(bind: &BindLine, service_ports: &BTreeSet<u16>) -> bool {
     service_ports.is_empty() || service_ports.iter().any(|port| bind.has_port(*port))
 }
 
 /// Warns that the list of sockets could not be read from the kernel.
-pub fn unlisted(error: &io::Error) -> Finding {
-    Finding::new(
-        Level::Warn,
+pub fn unlisted(error: &io::Error) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         CHECK,
         format!("the kernel does not list this host's sockets and interfaces ({error}): not checked"),
         "a service that listens on this host's own address only answers nobody at the VIP",
@@ -115,17 +121,22 @@ pub fn unlisted(error: &io::Error) -> Finding {
 }
 
 /// The `bind` lines and sockets that matter to one VIP.
-struct Listeners<'a> {
+struct VipListeners<'a> {
     vip: Vip,
-    network: &'a Network,
+    network: &'a HostNetworkSnapshot,
     /// The `bind` lines that are meant for this VIP's clients.
-    binds: Vec<&'a Bind>,
+    binds: Vec<&'a BindLine>,
     /// The ports on which a socket listens for the VIP.
     answered: BTreeSet<u16>,
 }
 
-impl<'a> Listeners<'a> {
-    fn new(vip: Vip, vips: &[Vip], binds: impl Iterator<Item = &'a Bind>, network: &'a Network) -> Self {
+impl<'a> VipListeners<'a> {
+    fn new(
+        vip: Vip,
+        vips: &[Vip],
+        binds: impl Iterator<Item = &'a BindLine>,
+        network: &'a HostNetworkSnapshot,
+    ) -> Self {
         let mut service = Self { vip, network, binds: Vec::new(), answered: BTreeSet::new() };
         service.binds = binds.filter(|bind| service.is_for_clients(bind, vips)).collect();
         service.answered = service.serving().map(|socket| socket.address.port()).collect();
@@ -137,13 +148,13 @@ impl<'a> Listeners<'a> {
     }
 
     /// The listening sockets that match the address and ports of this `bind` line.
-    fn sockets_of(&self, bind: &Bind) -> Vec<&'a Listener> {
+    fn sockets_of(&self, bind: &BindLine) -> Vec<&'a ListeningSocket> {
         let fits = |at: SocketAddr| bind.has_port(at.port()) && bind.ip.is_none_or(|ip| ip == at.ip());
         self.network.listeners.iter().filter(|socket| fits(socket.address)).collect()
     }
 
     /// The sockets that a client of the VIP can reach.
-    fn serving(&self) -> impl Iterator<Item = &'a Listener> {
+    fn serving(&self) -> impl Iterator<Item = &'a ListeningSocket> {
         self.network
             .listeners
             .iter()
@@ -152,13 +163,13 @@ impl<'a> Listeners<'a> {
 
     /// If `socket` is bound to an internal interface, returns that interface. An interface is internal if it receives
     /// no packets from the VPC.
-    fn inside(&self, socket: &'a Listener) -> Option<&'a String> {
+    fn inside(&self, socket: &'a ListeningSocket) -> Option<&'a String> {
         socket.interface.as_ref().filter(|name| !self.network.outside.contains(name))
     }
 
     /// Whether the `bind` line is meant for this VIP's clients: HAProxy uses the line, and its address is neither
     /// loopback nor another VIP.
-    fn is_for_clients(&self, bind: &Bind, vips: &[Vip]) -> bool {
+    fn is_for_clients(&self, bind: &BindLine, vips: &[Vip]) -> bool {
         let is_private =
             |ip: IpAddr| ip.is_loopback() || ip != self.vip.ip() && vips.iter().any(|vip| vip.ip() == ip);
         let sockets = self.sockets_of(bind);
@@ -169,7 +180,7 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns true if every port of `bind` has a socket that listens for the VIP.
-    fn is_answered(&self, bind: &Bind) -> bool {
+    fn is_answered(&self, bind: &BindLine) -> bool {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
 
@@ -177,7 +188,7 @@ impl<'a> Listeners<'a> {
     /// none for this VIP. Without any such socket, HAProxy may be serving behind NAT, as in a container.
     fn is_refused(&self, service_ports: &BTreeSet<u16>, knows_all_binds: bool) -> bool {
         let lines = || self.binds.iter().filter(|bind| is_wanted(bind, service_ports));
-        let is_haproxys = |socket: &Listener| lines().any(|bind| bind.has_port(socket.address.port()));
+        let is_haproxys = |socket: &ListeningSocket| lines().any(|bind| bind.has_port(socket.address.port()));
         if !self.network.listeners.iter().any(is_haproxys) {
             return false;
         }
@@ -193,13 +204,13 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns true if HAProxy has loaded `bind`, and the VIP is answered on none of its ports.
-    fn is_bound_elsewhere(&self, bind: &Bind) -> bool {
+    fn is_bound_elsewhere(&self, bind: &BindLine) -> bool {
         !self.sockets_of(bind).is_empty() && !self.answered.iter().any(|port| bind.has_port(*port))
     }
 
     /// Returns true if `bind` binds the VIP itself without `transparent`. On a standby, that requires
     /// `ip_nonlocal_bind`.
-    fn needs_the_vip(&self, bind: &Bind) -> bool {
+    fn needs_the_vip(&self, bind: &BindLine) -> bool {
         if let Some(ip) = bind.ip {
             return ip == self.vip.ip() && !bind.transparent;
         }
@@ -212,7 +223,7 @@ impl<'a> Listeners<'a> {
 
     /// Finds an interface on which no socket listens for the `bind` line. Only interfaces that can receive the VIP's
     /// packets are considered.
-    fn deaf_interface(&self, bind: &Bind) -> Option<&'a String> {
+    fn deaf_interface(&self, bind: &BindLine) -> Option<&'a String> {
         let sockets: Vec<_> = self.serving().filter(|socket| bind.has_port(socket.address.port())).collect();
         let hears = |name: &String| {
             sockets.iter().any(|socket| socket.interface.as_ref().is_none_or(|own| own == name))
@@ -247,7 +258,7 @@ impl<'a> Listeners<'a> {
         service_ports: &BTreeSet<u16>,
         is_refused: bool,
         knows_all_binds: bool,
-    ) -> Finding {
+    ) -> DoctorFinding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
             return cannot_bind(vip, bind);
@@ -259,7 +270,7 @@ impl<'a> Listeners<'a> {
         if self.answered.is_empty() || is_refused {
             return self.nobody();
         }
-        let (good, bad): (Vec<&Bind>, Vec<&Bind>) =
+        let (good, bad): (Vec<&BindLine>, Vec<&BindLine>) =
             self.binds.iter().partition(|bind| self.is_answered(bind));
         let Some(first) = good.first() else {
             return match self.serving().find(|socket| socket.address.ip() == vip.ip()) {
@@ -280,11 +291,11 @@ impl<'a> Listeners<'a> {
             "a socket listens for {vip} on port {ports}, for each `bind` line ({} binds {})",
             first.place, first.address
         );
-        Finding::ok(CHECK, found)
+        DoctorFinding::ok(CHECK, found)
     }
 
     /// Returns why no socket serves the VIP for this `bind` line, and the fix.
-    fn explain(&self, bind: &Bind) -> (String, &'static str) {
+    fn explain(&self, bind: &BindLine) -> (String, &'static str) {
         let add_wildcard = match self.vip.ip() {
             IpAddr::V4(_) => {
                 "bind *:PORT beside it or in its place; then systemctl reload-or-restart haproxy"
@@ -321,7 +332,7 @@ impl<'a> Listeners<'a> {
     }
 
     /// Returns a description of the `bind` lines that do not serve the VIP, and their fixes.
-    fn lines_to_fix(&self, bad: &[&Bind]) -> (String, String) {
+    fn lines_to_fix(&self, bad: &[&BindLine]) -> (String, String) {
         let (lines, fixes): (Vec<_>, BTreeSet<_>) =
             bad.iter().take(LINES_SHOWN).map(|bind| self.explain(bind)).unzip();
         (lines.join("; "), Vec::from_iter(fixes).join(". Or: "))
@@ -329,10 +340,10 @@ impl<'a> Listeners<'a> {
 
     /// Warns that only some `bind` lines listen for the VIP. Typically the statistics page is reachable on the VIP, but
     /// the service itself is not.
-    fn partly(&self, ports: &str, bad: &[&Bind]) -> Finding {
+    fn partly(&self, ports: &str, bad: &[&BindLine]) -> DoctorFinding {
         let (lines, how) = self.lines_to_fix(bad);
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("{} would be answered on port {ports} only: {lines}", self.vip),
             "a client that connects to another port of the VIP is refused while this member owns it",
@@ -341,7 +352,7 @@ impl<'a> Listeners<'a> {
     }
 
     /// Reports that no socket listens for the VIP.
-    fn nobody(&self) -> Finding {
+    fn nobody(&self) -> DoctorFinding {
         let vip = self.vip;
         let why = "nothing would answer the VIP here";
         if self.binds.is_empty() {
@@ -351,8 +362,8 @@ impl<'a> Listeners<'a> {
             );
             let found = format!("nobody listens on {vip} or on a wildcard address");
             let how = ways_to_bind(vip, &format!("{}:PORT", bracketed(vip)));
-            return Finding::new(
-                Level::Fail,
+            return DoctorFinding::new(
+                FindingLevel::Fail,
                 CHECK,
                 found,
                 why,
@@ -360,21 +371,21 @@ impl<'a> Listeners<'a> {
             );
         }
         let (lines, how) = self.lines_to_fix(&self.binds);
-        Finding::new(Level::Fail, CHECK, format!("nobody listens for {vip}: {lines}"), why, how)
+        DoctorFinding::new(FindingLevel::Fail, CHECK, format!("nobody listens for {vip}: {lines}"), why, how)
     }
 
     /// HAProxy may have inherited the sockets, or have their `bind` lines in a file that vipd has not read. The check `haproxy-files`
     /// warns of such a file.
-    fn by_unknown_lines(&self) -> Finding {
+    fn by_unknown_lines(&self) -> DoctorFinding {
         let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
-        Finding::ok(
+        DoctorFinding::ok(
             CHECK,
             format!("{vip} would be answered on port {ports}, by HAProxy or by another program"),
         )
     }
 
     /// Warns that some sockets listen for the VIP, but none of them matches the ports of a `bind` line.
-    fn by_others(&self) -> Finding {
+    fn by_others(&self) -> DoctorFinding {
         let (read, how) = if self.binds.is_empty() {
             let how = "bind *:PORT in haproxy.cfg for the service; then systemctl reload-or-restart haproxy";
             ("no `bind` line of HAProxy could be read".to_owned(), how.to_owned())
@@ -383,8 +394,8 @@ impl<'a> Listeners<'a> {
             (format!("no `bind` line serves it ({lines})"), how)
         };
         let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("{vip} would be answered on port {ports}, by HAProxy or by another program: {read}"),
             "if none of these ports is the service's, this member would answer no client",
@@ -405,11 +416,11 @@ fn ways_to_bind(vip: Vip, address: &str) -> String {
     )
 }
 
-fn cannot_bind(vip: Vip, bind: &Bind) -> Finding {
-    let Bind { place, address, .. } = bind;
+fn cannot_bind(vip: Vip, bind: &BindLine) -> DoctorFinding {
+    let BindLine { place, address, .. } = bind;
     let is_the_vip = if bind.ip.is_none() { ", which is the VIP" } else { "" };
-    Finding::new(
-        Level::Fail,
+    DoctorFinding::new(
+        FindingLevel::Fail,
         CHECK,
         format!("{place} binds {address}{is_the_vip}, {} is 0, and the line has no transparent", sysctl(vip)),
         "a standby has not got the VIP: HAProxy cannot bind it there, and does not start or reload",
@@ -419,9 +430,9 @@ fn cannot_bind(vip: Vip, bind: &Bind) -> Finding {
 
 /// Warns that a socket is bound to the VIP itself, which may fail on a standby. Used if HAProxy's configuration could
 /// not be read.
-fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
-    Finding::new(
-        Level::Warn,
+fn bound_here(vip: Vip, at: SocketAddr) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         CHECK,
         format!(
             "somebody listens on {at}, {} is 0, and no `bind` line of HAProxy could be read",
@@ -434,9 +445,9 @@ fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
 
 /// Warns that the socket of `bind` is tied to one interface, and so misses VPC packets that arrive on another. `deaf`
 /// is the name of that other interface.
-fn tied(bind: &Bind, deaf: &str) -> Finding {
-    Finding::new(
-        Level::Warn,
+fn tied(bind: &BindLine, deaf: &str) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         CHECK,
         format!("{} binds {} on another interface than {deaf}", bind.place, bind.address),
         format!("if {deaf} is the interface of aws.eni, clients of the VIP are refused on that port"),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::finding::{Finding, Level};
-use super::host::Root;
+use super::finding::{DoctorFinding, FindingLevel};
+use super::host::FilesystemRoot;
 use vipd_api::proto;
 use vipd_config::HealthConfig;
-use vipd_model::{Checkup, Health};
+use vipd_model::{Health, HealthSummary};
 
 pub(crate) const CHECK: &str = "haproxy";
 const BACKENDS_CHECK: &str = "backends";
@@ -14,30 +14,30 @@ const BACKENDS_CHECK: &str = "backends";
 const SET_SOCKET: &str = "set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg";
 
 /// Reports failing checks for a member without a cluster, which has no status.
-pub fn failing(checkup: &Checkup) -> Option<Finding> {
+pub fn failing(checkup: &HealthSummary) -> Option<DoctorFinding> {
     let (level, found) = match &checkup.health {
-        Health::Unhealthy(why) => (Level::Fail, format!("unhealthy: {why}")),
-        Health::Unknown(why) | Health::Absent(why) => (Level::Warn, format!("not known: {why}")),
+        Health::Unhealthy(why) => (FindingLevel::Fail, format!("unhealthy: {why}")),
+        Health::Unknown(why) | Health::Absent(why) => (FindingLevel::Warn, format!("not known: {why}")),
         Health::Healthy | Health::NotChecked => return None,
     };
     let mend = "systemctl status haproxy; if HAProxy works, check the settings of [health]";
-    Some(Finding::new(level, CHECK, found, "this member may serve no client", mend))
+    Some(DoctorFinding::new(level, CHECK, found, "this member may serve no client", mend))
 }
 
 /// An HAProxy with a problem is not listed as healthy too, even if it passes its checks.
 pub fn drop_praise_of_troubled(findings: &mut Vec<proto::Finding>) {
-    let is_ok = |found: &proto::Finding| found.level == Level::Ok.into_str();
+    let is_ok = |found: &proto::Finding| found.level == FindingLevel::Ok.into_str();
     let complaints = findings.iter().filter(|found| found.check == CHECK && !is_ok(found));
     let troubled: BTreeSet<String> = complaints.map(|found| found.member.clone()).collect();
     findings.retain(|found| found.check != CHECK || !is_ok(found) || !troubled.contains(&found.member));
 }
 
 /// Asks the operator to set `health.required_backends`. `working` has the backends that work now.
-pub fn undeclared_backends(working: &[String]) -> Finding {
+pub fn undeclared_backends(working: &[String]) -> DoctorFinding {
     // Never propose an empty list, which would end the warning.
     let names = if working.is_empty() { r#"["NAME"]"#.to_owned() } else { format!("{working:?}") };
-    Finding::new(
-        Level::Warn,
+    DoctorFinding::new(
+        FindingLevel::Warn,
         BACKENDS_CHECK,
         "HAProxy has several backends, and health.required_backends is not set",
         "a member that loses its path to one backend keeps its clients",
@@ -59,14 +59,14 @@ pub fn ask_for_backends_once(findings: &mut Vec<proto::Finding>, owner: Option<&
 }
 
 /// Says what the checks cover, if they pass.
-pub fn checks(config: &HealthConfig, checkup: &Checkup) -> Option<Finding> {
+pub fn checks(config: &HealthConfig, checkup: &HealthSummary) -> Option<DoctorFinding> {
     matches!(checkup.health, Health::Healthy | Health::NotChecked).then(|| coverage(config))
 }
 
-fn coverage(config: &HealthConfig) -> Finding {
+fn coverage(config: &HealthConfig) -> DoctorFinding {
     if !config.has_check() {
-        return Finding::new(
-            Level::Warn,
+        return DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             "HAProxy is not checked",
             "an owner whose HAProxy is dead keeps the VIP",
@@ -79,15 +79,15 @@ fn coverage(config: &HealthConfig) -> Finding {
         .chain(config.checks.iter().map(|check| format!("the external check {}", check.name)));
     let others: Vec<_> = others.collect();
     if others.is_empty() && !config.reads_backends() {
-        return Finding::new(
-            Level::Warn,
+        return DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             "HAProxy's process answers; whether it serves clients is not checked",
             "an owner whose frontends are disabled, or whose servers are all down, keeps the VIP",
             "set health.http, or delete health.haproxy_serving = false if the file has it",
         );
     }
-    Finding::ok(
+    DoctorFinding::ok(
         CHECK,
         format!("healthy, checked through {}", socket.chain(others).collect::<Vec<_>>().join(" and ")),
     )
@@ -95,17 +95,17 @@ fn coverage(config: &HealthConfig) -> Finding {
 
 /// Reports that `health.haproxy_socket` does not exist. This is a separate finding because the member still looks
 /// healthy without the socket, as long as another check passes.
-pub fn missing_socket(root: &Root, config: &HealthConfig) -> Option<Finding> {
+pub fn missing_socket(root: &FilesystemRoot, config: &HealthConfig) -> Option<DoctorFinding> {
     let path = config.haproxy_socket.as_ref().filter(|path| root.lacks(path))?;
     let (level, why) = if config.http.is_some() || !config.tcp.is_empty() || !config.checks.is_empty() {
-        (Level::Warn, "only the other health checks would notice that HAProxy has died")
+        (FindingLevel::Warn, "only the other health checks would notice that HAProxy has died")
     } else {
         (
-            Level::Fail,
+            FindingLevel::Fail,
             "either HAProxy does not run here, or the path is wrong and vipd would not notice its death",
         )
     };
-    Some(Finding::new(
+    Some(DoctorFinding::new(
         level,
         CHECK,
         format!("health.haproxy_socket {} does not exist", path.display()),

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use super::finding::{Finding, Level};
-use super::host::{Root, unread};
+use super::finding::{DoctorFinding, FindingLevel};
+use super::host::{FilesystemRoot, unread};
 use vipd_config::Config;
 
 /// Despite the `ipv4` in their paths, these two sysctls also apply to IPv6.
@@ -17,12 +17,12 @@ pub fn addresses(config: &Config) -> Vec<SocketAddr> {
 }
 
 /// Checks that the kernel cannot give one of vipd's ports to an outgoing connection.
-pub fn ephemeral(root: &Root, own: &[SocketAddr]) -> Finding {
+pub fn ephemeral(root: &FilesystemRoot, own: &[SocketAddr]) -> DoctorFinding {
     let check = "ephemeral-ports";
     let why = "while vipd restarts, an outgoing connection can get such a port as its source port, and vipd cannot \
                listen on it until that connection has ended";
     let Some(ephemeral) = root.read(RANGE).and_then(|text| range(&text)) else {
-        return unread(check, &Root::shown(RANGE), why, "sysctl net.ipv4.ip_local_port_range");
+        return unread(check, &FilesystemRoot::shown(RANGE), why, "sysctl net.ipv4.ip_local_port_range");
     };
     let shown = format!("{}-{}", ephemeral.start(), ephemeral.end());
     let reserved = root.read(RESERVED).unwrap_or_default();
@@ -31,15 +31,15 @@ pub fn ephemeral(root: &Root, own: &[SocketAddr]) -> Finding {
         own.iter().map(SocketAddr::port).filter(|port| ephemeral.contains(port) && !is_reserved(port));
     let exposed: Vec<_> = exposed.map(|port| port.to_string()).collect();
     if exposed.is_empty() {
-        return Finding::ok(
+        return DoctorFinding::ok(
             check,
             format!("vipd's ports are reserved, or outside the ephemeral range {shown}"),
         );
     }
     // Writing the sysctl replaces the whole list, so the suggested command repeats the ports that are already reserved.
     let list = format!("{},{}", reserved.trim(), exposed.join(","));
-    Finding::new(
-        Level::Warn,
+    DoctorFinding::new(
+        FindingLevel::Warn,
         check,
         format!(
             "the ephemeral range {shown} (net.ipv4.ip_local_port_range) includes vipd's port {}",
@@ -61,9 +61,9 @@ fn range(text: &str) -> Option<RangeInclusive<u16>> {
 }
 
 /// Warns that vipd cannot listen on its metrics port.
-pub fn metrics(problem: String) -> Finding {
-    Finding::new(
-        Level::Warn,
+pub fn metrics(problem: String) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         "metrics",
         problem,
         "Prometheus and other monitors do not reach this member, so its alerts cannot fire",

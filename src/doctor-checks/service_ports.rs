@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::finding::{Finding, Level};
+use super::finding::{DoctorFinding, FindingLevel};
 use super::haproxy;
-use super::host::Root;
+use super::host::FilesystemRoot;
 use vipd_api::proto;
 use vipd_config::Config;
 use vipd_model::{PORTS_MAX, Vip};
-use vipd_net::service::Service;
-use vipd_net::survey::Network;
+use vipd_net::service::ServiceEndpoints;
+use vipd_net::survey::HostNetworkSnapshot;
 
 const CHECK: &str = "service-ports";
 
@@ -22,7 +22,7 @@ const CHECK: &str = "service-ports";
 const LISTED_MAX: usize = 32;
 
 /// Lists this member's service ports, so that they can be compared with those of the other members.
-pub fn list(root: &Root, network: &Network, vips: &[Vip]) -> proto::ServicePorts {
+pub fn list(root: &FilesystemRoot, network: &HostNetworkSnapshot, vips: &[Vip]) -> proto::ServicePorts {
     let mut ports = haproxy::service_ports(root, network, vips);
     let omitted = u32::try_from(ports.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
     ports.truncate(LISTED_MAX);
@@ -37,11 +37,15 @@ pub fn list(root: &Root, network: &Network, vips: &[Vip]) -> proto::ServicePorts
 }
 
 /// Like [`list`], and adds the ports that the other members should probe.
-pub fn describe(root: &Root, network: &Network, config: &Config) -> proto::ServicePorts {
+pub fn describe(
+    root: &FilesystemRoot,
+    network: &HostNetworkSnapshot,
+    config: &Config,
+) -> proto::ServicePorts {
     let (vips, named) = (&config.vip.addresses, &config.health.service_ports);
     let ports = if named.is_empty() {
         let has_elastic_ips = !config.vip.elastic_ips.is_empty();
-        Service { vips, has_elastic_ips, binds: &haproxy::service_file(root).binds }.derived_ports()
+        ServiceEndpoints { vips, has_elastic_ips, binds: &haproxy::service_file(root).binds }.derived_ports()
     } else {
         named.clone()
     };
@@ -55,7 +59,7 @@ pub fn judge(
     member: &proto::Member,
     status: &proto::Status,
     examined: &BTreeMap<String, proto::Findings>,
-) -> Vec<Finding> {
+) -> Vec<DoctorFinding> {
     if member.witness {
         return vec![];
     }
@@ -65,7 +69,7 @@ pub fn judge(
     if listed.ports.is_empty() && member.service_ports.is_empty() {
         return vec![];
     }
-    let mut by_reach: BTreeMap<Reach, Evidence<'_>> = BTreeMap::new();
+    let mut by_reach: BTreeMap<PortProbeConclusion, PortProbeEvidence<'_>> = BTreeMap::new();
     let offered = || member.service_ports.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
     for address in offered() {
         let (reach, by) = reach(&member.name, address.port(), status);
@@ -83,7 +87,7 @@ pub fn judge(
     }
     // Omit the `ok` for the open ports if there is any other finding.
     if by_reach.len() > 1 || !all.is_empty() {
-        by_reach.remove(&Reach::Open);
+        by_reach.remove(&PortProbeConclusion::Open);
     }
     all.extend(by_reach.iter().map(|(reach, evidence)| finding(*reach, evidence)));
     if let Some(last) = all.last_mut() {
@@ -107,11 +111,11 @@ fn numbers<'a>(ports: impl Iterator<Item = &'a u32>) -> String {
 }
 
 /// Reports the service ports that are not among the `offered` ones.
-fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Option<Finding> {
+fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Option<DoctorFinding> {
     let ports = numbers(listed.to_probe.iter().filter(|port| !offered.contains(port)));
     (!ports.is_empty()).then(|| {
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("port {ports} cannot be probed"),
             "vipd cannot notice that a host firewall or a security group closes such a port",
@@ -124,7 +128,7 @@ fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Optio
 
 /// What the probes show about one port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
+enum PortProbeConclusion {
     Open,
     /// No member reaches the port on this host, although the same port is reachable on another member.
     ClosedHere,
@@ -133,39 +137,39 @@ enum Reach {
 
 /// The evidence for one reach: the probed addresses, and the members that can reach them.
 #[derive(Default)]
-struct Evidence<'a> {
+struct PortProbeEvidence<'a> {
     addresses: BTreeSet<String>,
     by: BTreeSet<&'a str>,
 }
 
 /// Returns the reach for `port` on `member`, and the names of the members that can reach that port.
-fn reach<'a>(member: &str, port: u16, status: &'a proto::Status) -> (Reach, Vec<&'a str>) {
+fn reach<'a>(member: &str, port: u16, status: &'a proto::Status) -> (PortProbeConclusion, Vec<&'a str>) {
     let observers = status.members.iter().filter(|observer| observer.reachable);
     let views =
         observers.flat_map(|observer| observer.contacts.iter().map(move |contact| (observer, contact)));
     let open = views.filter(|(_, contact)| contact.open_ports.contains(&port.into()));
     let (here, elsewhere): (Vec<_>, Vec<_>) = open.partition(|(_, contact)| contact.member == member);
     let reach = match (here.is_empty(), elsewhere.is_empty()) {
-        (false, _) => Reach::Open,
-        (true, false) => Reach::ClosedHere,
-        (true, true) => Reach::ClosedEverywhere,
+        (false, _) => PortProbeConclusion::Open,
+        (true, false) => PortProbeConclusion::ClosedHere,
+        (true, true) => PortProbeConclusion::ClosedEverywhere,
     };
     (reach, here.into_iter().map(|(observer, _)| observer.name.as_str()).collect())
 }
 
-fn finding(reach: Reach, evidence: &Evidence<'_>) -> Finding {
+fn finding(reach: PortProbeConclusion, evidence: &PortProbeEvidence<'_>) -> DoctorFinding {
     let addresses = joined(&evidence.addresses);
     let filters = "the host firewall (nft list ruleset, iptables-save, firewall-cmd --list-all) and the security groups";
     let (why, remedy) = match reach {
-        Reach::Open => {
-            return Finding::ok(CHECK, format!("{} connected to {addresses}", joined(&evidence.by)));
+        PortProbeConclusion::Open => {
+            return DoctorFinding::ok(CHECK, format!("{} connected to {addresses}", joined(&evidence.by)));
         }
-        Reach::ClosedHere => (
+        PortProbeConclusion::ClosedHere => (
             "another member accepts such a connection, so a host firewall or a security group blocks the port on this \
              one. Unless it admits the VIP as a destination, clients get no answer here",
             format!("open the port in {filters} of this member"),
         ),
-        Reach::ClosedEverywhere => (
+        PortProbeConclusion::ClosedEverywhere => (
             "no member accepts such a connection at its own address. A host firewall or a security group may admit \
              only clients, only the VIP, or nobody, so vipd cannot notice that this member shuts its clients out",
             format!(
@@ -174,10 +178,16 @@ fn finding(reach: Reach, evidence: &Evidence<'_>) -> Finding {
             ),
         ),
     };
-    Finding::new(Level::Warn, CHECK, format!("no other member can connect to {addresses}"), why, remedy)
+    DoctorFinding::new(
+        FindingLevel::Warn,
+        CHECK,
+        format!("no other member can connect to {addresses}"),
+        why,
+        remedy,
+    )
 }
 
-fn not_probed(listed: &proto::ServicePorts) -> Finding {
+fn not_probed(listed: &proto::ServicePorts) -> DoctorFinding {
     let (cause, remedy) = if listed.ports.iter().all(|port| port.vip_only) {
         ("HAProxy binds only the VIP", "bind *:PORT, or this member's own address too")
     } else {
@@ -187,11 +197,11 @@ fn not_probed(listed: &proto::ServicePorts) -> Finding {
         )
     };
     let why = "vipd cannot notice that a host firewall or a security group shuts this member's clients out";
-    Finding::new(Level::Warn, CHECK, format!("{cause}: not checked"), why, remedy)
+    DoctorFinding::new(FindingLevel::Warn, CHECK, format!("{cause}: not checked"), why, remedy)
 }
 
 /// Reports the ports that the owner listens on but this member does not. If ports are declared, only those count.
-fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePorts) -> Option<Finding> {
+fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePorts) -> Option<DoctorFinding> {
     if listed.omitted > 0 {
         return None;
     }
@@ -211,8 +221,8 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
     let lacking: BTreeSet<_> = lacking.into_iter().map(shown).collect();
     // Fail only if this member has none of the owner's ports. A single missing port may be meant for the owner's host
     // alone, such as a statistics page.
-    let level = if shared.is_empty() { Level::Fail } else { Level::Warn };
-    Some(Finding::new(
+    let level = if shared.is_empty() { FindingLevel::Fail } else { FindingLevel::Warn };
+    Some(DoctorFinding::new(
         level,
         CHECK,
         format!("HAProxy does not listen for {}, which the owner {owner} serves", joined(&lacking)),

@@ -3,14 +3,14 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::finding::{Finding, Level};
-use super::host::Root;
+use super::finding::{DoctorFinding, FindingLevel};
+use super::host::FilesystemRoot;
 use super::{certificate, haproxy, host_prerequisites, own_ports};
 use vipd_api::proto;
 use vipd_config::{Config, ConfigError};
-use vipd_net::survey::{self, Network};
+use vipd_net::survey::{self, HostNetworkSnapshot};
 use vipd_runtime::clock;
-use vipd_transport::tls::Transport;
+use vipd_transport::tls::ClusterTransport;
 
 const CHECK: &str = "vipd";
 
@@ -35,11 +35,11 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
             });
         }
     };
-    let (root, mut network) = (Root::new("/"), survey::network().await);
-    let mut all = vec![Finding::ok(CHECK, format!("{} is valid", path.display()))];
+    let (root, mut network) = (FilesystemRoot::new("/"), survey::network().await);
+    let mut all = vec![DoctorFinding::ok(CHECK, format!("{} is valid", path.display()))];
     all.extend(credentials(&config));
-    all.push(Finding::new(
-        Level::Fail,
+    all.push(DoctorFinding::new(
+        FindingLevel::Fail,
         CHECK,
         "vipd is not running on this host, or does not answer, so EC2 and the cluster were not checked",
         "this member neither votes nor takes over",
@@ -65,19 +65,19 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
 /// Shown in place of the member's name, which is unknown if the configuration was refused.
 const THIS_HOST: &str = "this host";
 
-fn refused(path: &Path, error: &ConfigError) -> Finding {
+fn refused(path: &Path, error: &ConfigError) -> DoctorFinding {
     let mend = format!("vipd --check --config {} shows each mistake, and how to correct it", path.display());
-    Finding::new(Level::Fail, CHECK, error.to_string(), CANNOT_START, mend)
+    DoctorFinding::new(FindingLevel::Fail, CHECK, error.to_string(), CANNOT_START, mend)
 }
 
-fn credentials(config: &Config) -> Option<Finding> {
-    let error = Transport::of_member(config).err()?;
-    Some(Finding::new(Level::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
+fn credentials(config: &Config) -> Option<DoctorFinding> {
+    let error = ClusterTransport::of_member(config).err()?;
+    Some(DoctorFinding::new(FindingLevel::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
 }
 
 /// Warns if any of vipd's own ports is already in use. Also removes the listeners on those ports from `network`, so
 /// that later checks do not mistake them for service ports.
-fn taken_ports(config: &Config, network: &mut Network) -> Vec<Finding> {
+fn taken_ports(config: &Config, network: &mut HostNetworkSnapshot) -> Vec<DoctorFinding> {
     let is_taken = |own: &std::net::SocketAddr| {
         let mut on_port = network.listeners.iter().filter(|listener| listener.address.port() == own.port());
         on_port.any(|listener| own.ip().is_unspecified() || listener.covers(own.ip()))
@@ -86,8 +86,8 @@ fn taken_ports(config: &Config, network: &mut Network) -> Vec<Finding> {
         own_ports::addresses(config).into_iter().filter(is_taken).map(|own| own.port()).collect();
     network.listeners.retain(|listener| !ports.contains(&listener.address.port()));
     let finding = |port: &u16| {
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             CHECK,
             format!("port {port} is in use"),
             "either vipd runs and hangs, or another program keeps vipd from listening",

@@ -1,6 +1,6 @@
 //! Passes the findings that keep clients from being served on to `status`, so that both commands have the same facts.
 //!
-//! A finding is a *blocker* if [`Finding::blocks`] is set. Every examination updates the blockers, and they go into the
+//! A finding is a *blocker* if [`DoctorFinding::blocks`] is set. Every examination updates the blockers, and they go into the
 //! member's report. These checks also run by themselves, so that `status` does not depend on whether somebody has run
 //! `doctor`. No blocker moves a client.
 
@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::{Doctor, network, private_ips};
 use vipd_api::proto::Blocker;
 use vipd_config::{Config, SourceDestCheck};
-use vipd_doctor_checks::finding::{Blocked, Finding};
+use vipd_doctor_checks::finding::{BlockedClients, DoctorFinding};
 use vipd_doctor_checks::haproxy;
 use vipd_model::route::CloudError;
-use vipd_model::{Checkup, Health, Vip, cut};
+use vipd_model::{Health, HealthSummary, Vip, cut};
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::until;
 
@@ -39,12 +39,12 @@ const BIND_REMEDY: &str =
 
 /// The checks whose blockers are replaced together.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Checks {
+pub(super) enum BlockerSource {
     Bind,
     Ec2,
 }
 
-impl Checks {
+impl BlockerSource {
     fn of(blocker: &Blocker) -> Self {
         if blocker.check == haproxy::CHECK { Self::Bind } else { Self::Ec2 }
     }
@@ -62,16 +62,16 @@ impl Doctor {
 
     async fn watch_binds(&self, handler: &AdminHandler) {
         let (mut health, mut blockers) = (self.health.clone(), self.blockers.subscribe());
-        let state = |checkup: &Checkup| (checkup.process, may_listen(checkup));
+        let state = |checkup: &HealthSummary| (checkup.process, may_listen(checkup));
         loop {
             let seen = state(&health.borrow_and_update());
             self.check_binds(handler).await;
-            let is_blocked = Checks::Bind.have_failed(&blockers.borrow_and_update());
+            let is_blocked = BlockerSource::Bind.have_failed(&blockers.borrow_and_update());
             let pause = if is_blocked { BLOCKED_BIND_INTERVAL } else { BIND_INTERVAL };
             tokio::select! {
                 biased;
                 () = until(&mut health, Some(pause), |checkup| state(checkup) != seen) => {}
-                () = until(&mut blockers, None, |all| Checks::Bind.have_failed(all) != is_blocked) => {}
+                () = until(&mut blockers, None, |all| BlockerSource::Bind.have_failed(all) != is_blocked) => {}
             }
         }
     }
@@ -88,7 +88,7 @@ impl Doctor {
         let check =
             move || haproxy::bind_for_ports(&root, &network, &addresses, &config.health.service_ports);
         let findings = tokio::task::spawn_blocking(check).await;
-        self.set_blockers(Checks::Bind, &findings.unwrap_or_default());
+        self.set_blockers(BlockerSource::Bind, &findings.unwrap_or_default());
     }
 
     async fn watch_ec2(&self) {
@@ -96,24 +96,25 @@ impl Doctor {
         loop {
             let pause =
                 ec2_interval(&self.config(), is_denied).map(|all| all.saturating_sub(BLOCKED_EC2_INTERVAL));
-            until(&mut blockers, pause, |all| Checks::Ec2.have_failed(all)).await;
+            until(&mut blockers, pause, |all| BlockerSource::Ec2.have_failed(all)).await;
             tokio::time::sleep(BLOCKED_EC2_INTERVAL).await;
-            let Some(place) = self.place.get() else { continue };
+            let Some(place) = self.ec2_context.get() else { continue };
             let (seen, _) = self.judge_ec2(place, self.look_at_interfaces(place)).await;
             is_denied = matches!(seen.interface, Some(Err(CloudError::Unauthorized { .. })));
         }
     }
 
     /// Replaces the blockers of `checks` with those among `findings`.
-    pub(super) fn set_blockers(&self, checks: Checks, findings: &[Finding]) {
+    pub(super) fn set_blockers(&self, checks: BlockerSource, findings: &[DoctorFinding]) {
         let config = self.config();
         // An HAProxy that is down has no sockets, and `status` reports it anyway. `health.haproxy_serving = false` is for
         // hosts on which NAT takes the clients to the address that HAProxy binds.
-        let is_news =
-            checks == Checks::Ec2 || (config.health.haproxy_serving && may_listen(&self.health.borrow()));
+        let is_news = checks == BlockerSource::Ec2
+            || (config.health.haproxy_serving && may_listen(&self.health.borrow()));
         let vips = &config.vip.addresses;
         self.blockers.send_if_modified(|blockers| {
-            let mut next: Vec<_> = blockers.iter().filter(|old| Checks::of(old) != checks).cloned().collect();
+            let mut next: Vec<_> =
+                blockers.iter().filter(|old| BlockerSource::of(old) != checks).cloned().collect();
             if is_news {
                 next.extend(findings.iter().filter_map(|finding| blocker(finding, vips)).take(BLOCKERS_MAX));
             }
@@ -135,16 +136,16 @@ pub(super) fn ec2_interval(config: &Config, is_denied: bool) -> Option<Duration>
     }
 }
 
-fn may_listen(checkup: &Checkup) -> bool {
+fn may_listen(checkup: &HealthSummary) -> bool {
     !matches!(checkup.health, Health::Unhealthy(_) | Health::Absent(_))
 }
 
-pub(super) fn blocker(finding: &Finding, vips: &[Vip]) -> Option<Blocker> {
+pub(super) fn blocker(finding: &DoctorFinding, vips: &[Vip]) -> Option<Blocker> {
     let (vips, elastic_ips) = match finding.blocks? {
-        Blocked::Address(address) if vips.contains(&address) => (vec![address], false),
+        BlockedClients::Address(address) if vips.contains(&address) => (vec![address], false),
         // Any other address is the secondary one of an Elastic IP.
-        Blocked::Address(_) | Blocked::ElasticIps => (Vec::new(), true),
-        Blocked::Vips => (vips.to_vec(), false),
+        BlockedClients::Address(_) | BlockedClients::ElasticIps => (Vec::new(), true),
+        BlockedClients::Vips => (vips.to_vec(), false),
     };
     Some(Blocker {
         check: finding.check.to_owned(),

@@ -4,14 +4,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_api::problem::{Kind, Names, first_few, per_resource};
+use vipd_api::problem::{NameList, ProblemKind, first_few, per_resource};
 use vipd_api::proto;
-use vipd_cloud_traits::inspect::{EniFacts, ForeignTables, InstanceEni, Reached, TableFacts, UnmanagedTables};
+use vipd_cloud_traits::inspect::{
+    EndpointProxyStatus, EniAttributes, ForeignRouteTables, InstanceEni, RouteTableAttributes,
+    UnmanagedRouteTables,
+};
 use vipd_config::{Config, SourceDestCheck};
-use vipd_doctor_checks::finding::{Blocked, Finding, Level};
+use vipd_doctor_checks::finding::{BlockedClients, DoctorFinding, FindingLevel};
 use vipd_model::route::CloudError;
-use vipd_model::route::{Explanation, ROUTES_MAX, UnmanagedRoute, create_command};
-use vipd_model::{EniId, Resource, RouteTableId, Vip};
+use vipd_model::route::{ErrorExplanation, ROUTES_MAX, UnmanagedRoute, create_command};
+use vipd_model::{EniId, RouteResource, RouteTableId, Vip};
 use vipd_node::rpc::status::unmanaged;
 
 const TABLES: &str = "route-tables";
@@ -21,28 +24,28 @@ const PERMISSION: &str = "permission";
 pub(crate) const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
 
 /// The responses from EC2. Errors are kept, because they are reported as findings too.
-pub struct Seen {
+pub struct Ec2SetupObservation {
     pub region: Option<String>,
     pub eni: Option<EniId>,
-    pub tables: Result<Vec<TableFacts>, CloudError>,
+    pub tables: Result<Vec<RouteTableAttributes>, CloudError>,
     /// The members' interfaces, as far as they are known.
     pub members: Vec<String>,
-    pub unmanaged: Result<UnmanagedTables, CloudError>,
+    pub unmanaged: Result<UnmanagedRouteTables, CloudError>,
     /// Route tables that have the configured tag but belong to another VPC.
-    pub foreign: ForeignTables,
+    pub foreign: ForeignRouteTables,
     /// `None` if there is no ENI.
-    pub interface: Option<Result<EniFacts, CloudError>>,
+    pub interface: Option<Result<EniAttributes, CloudError>>,
     /// The interface through which this host sends responses to clients, if EC2 knows that interface.
     pub answers_by: Option<(String, InstanceEni)>,
     /// Whether requests to EC2 and STS went through the proxy. Covers only the endpoints for which a proxy is set.
-    pub reached: Vec<Reached>,
+    pub reached: Vec<EndpointProxyStatus>,
     /// How far EC2's clock is ahead of this host's, in seconds.
     pub clock_ahead: Option<i64>,
     pub time_service: Option<&'static str>,
 }
 
 /// All findings except those about permissions.
-pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
+pub fn judge(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
     let mut all = Vec::new();
     // Skip most checks if the cluster has only Elastic IPs. They need no route table, and the source/dest check does not
     // affect them.
@@ -50,8 +53,8 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
         return ways(config, seen).into_iter().chain([clock(seen)]).collect();
     }
     match &seen.tables {
-        Err(error) => all.push(Finding::new(
-            Level::Fail,
+        Err(error) => all.push(DoctorFinding::new(
+            FindingLevel::Fail,
             TABLES,
             format!("the route tables cannot be read: {error}"),
             "this member cannot verify the routes, and probably cannot change them either",
@@ -79,13 +82,17 @@ fn account(config: &Config) -> &'static str {
     if config.aws.assume_role_arn.is_some() { "the account of aws.assume_role_arn" } else { "this account" }
 }
 
-fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
+fn are_there(
+    config: &Config,
+    seen: &Ec2SetupObservation,
+    tables: &[RouteTableAttributes],
+) -> Vec<DoctorFinding> {
     let region = seen.region.as_deref().unwrap_or("an unknown region");
     let found: BTreeSet<&RouteTableId> = tables.iter().map(|t| &t.id).collect();
     let mut all = Vec::new();
     for id in config.aws.route_tables.iter().filter(|id| !found.contains(id)) {
-        all.push(Finding::new(
-            Level::Fail,
+        all.push(DoctorFinding::new(
+            FindingLevel::Fail,
             TABLES,
             format!("{id} is not to be found in {region}, in {}", account(config)),
             "its subnets keep the route of the last owner, or none",
@@ -95,13 +102,13 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
             ),
         ));
     }
-    let listed = |t: &&TableFacts| config.aws.route_tables.contains(&t.id);
+    let listed = |t: &&RouteTableAttributes| config.aws.route_tables.contains(&t.id);
     let by_tag = tables.iter().filter(|t| !listed(t)).count();
     if let Some((key, value)) = &config.aws.route_table_tag
         && by_tag == 0
     {
-        let level = if config.aws.route_tables.is_empty() { Level::Fail } else { Level::Warn };
-        all.push(Finding::new(
+        let level = if config.aws.route_tables.is_empty() { FindingLevel::Fail } else { FindingLevel::Warn };
+        all.push(DoctorFinding::new(
             level,
             TABLES,
             format!("no other route table has the tag {key}={value} in {region}, in {}", account(config)),
@@ -113,7 +120,7 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
         let ids = first_few(tables.iter().map(|t| t.id.as_str()), 8);
         let tag = if by_tag > 0 { format!(", {by_tag} of them by tag") } else { String::new() };
         let where_ = format!("{} in {region}, account {}", first.vpc, first.owner);
-        all.push(Finding::ok(TABLES, format!("{ids}{tag}: {where_}")));
+        all.push(DoctorFinding::ok(TABLES, format!("{ids}{tag}: {where_}")));
     }
     all
 }
@@ -121,13 +128,17 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
 /// Reports each table that has only an advertised route for a VIP, for example from a virtual private gateway. EC2 can
 /// replace only static routes, which are made by CreateRoute. The fix is to create a static route, which takes
 /// precedence over the advertised one.
-fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
+fn advertised(
+    config: &Config,
+    seen: &Ec2SetupObservation,
+    tables: &[RouteTableAttributes],
+) -> Vec<DoctorFinding> {
     let eni = seen.eni.as_ref().map_or("ENI", EniId::as_str);
     let routes = tables.iter().flat_map(|t| t.advertised.iter().map(move |(vip, by)| (t, vip, by)));
     let create = config.aws.create_missing;
-    let finding = |(table, vip, by): (&TableFacts, &Vip, &String)| {
-        Finding::new(
-            if create { Level::Warn } else { Level::Fail },
+    let finding = |(table, vip, by): (&RouteTableAttributes, &Vip, &String)| {
+        DoctorFinding::new(
+            if create { FindingLevel::Warn } else { FindingLevel::Fail },
             TABLES,
             format!("{}: {vip} is only advertised, by {by}", table.id),
             "EC2 does not replace an advertised route, so the VIP does not move there until it has one of its own",
@@ -143,12 +154,12 @@ fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Findin
 
 /// Warns about unmanaged tables in the VPC that have a route for a VIP. Clients in their subnets would not follow a
 /// move.
-fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
+fn elsewhere(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
     let members: Vec<&str> = seen.members.iter().map(String::as_str).collect();
     let finding = |route: &UnmanagedRoute| {
         let UnmanagedRoute { table, destination, target, .. } = route;
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             TABLES,
             format!("{table} has a route for {destination} to {target}, and vipd does not manage the table"),
             "the route stays when the VIP moves: clients in the subnets of that table reach no owner then",
@@ -163,8 +174,8 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
             .map(finding)
             .chain(unrouted(config, tables))
             .collect(),
-        Err(error) => vec![Finding::new(
-            Level::Warn,
+        Err(error) => vec![DoctorFinding::new(
+            FindingLevel::Warn,
             TABLES,
             format!("the other route tables of the VPC cannot be read: {error}"),
             "a table with clients that vipd does not manage would not be seen",
@@ -174,22 +185,22 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
 }
 
 /// Names the tables whose subnets cannot reach the VIP. That may be intended, and the main table may have no subnet at all.
-fn unrouted(config: &Config, tables: &UnmanagedTables) -> Option<Finding> {
+fn unrouted(config: &Config, tables: &UnmanagedRouteTables) -> Option<DoctorFinding> {
     let main = tables
         .unrouted_main
         .as_ref()
         .map(|id| format!("the main table {id}, which a new subnet uses by default"));
     if tables.unrouted.is_empty() {
-        return Some(Finding::ok(TABLES, format!("the VIP has no route in {}", main?)));
+        return Some(DoctorFinding::ok(TABLES, format!("the VIP has no route in {}", main?)));
     }
-    let names = Names::of(&tables.unrouted);
+    let names = NameList::of(&tables.unrouted);
     let how = if config.is_set_up_by_init {
         "run vipctl init"
     } else {
         "create the route, and update the IAM policy"
     };
-    Some(Finding::new(
-        Level::Warn,
+    Some(DoctorFinding::new(
+        FindingLevel::Warn,
         TABLES,
         format!(
             "the VIP has no route in {names}, which {} subnets{}",
@@ -205,12 +216,12 @@ fn unrouted(config: &Config, tables: &UnmanagedTables) -> Option<Finding> {
 
 /// Reports a failure if there are more than `ROUTES_MAX` routes. Validating the configuration cannot catch this,
 /// because it counts only the listed tables and not those found by tag.
-fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
+fn too_many(config: &Config, tables: &[RouteTableAttributes]) -> Option<DoctorFinding> {
     let (n, vips) = (tables.len(), config.vip.addresses.len());
     let max = ROUTES_MAX.saturating_sub(config.vip.elastic_ips.len());
     (n * vips > max).then(|| {
-        Finding::new(
-            Level::Fail,
+        DoctorFinding::new(
+            FindingLevel::Fail,
             TABLES,
             format!(
                 "{n} route tables times {vips} VIPs are {} routes, and vipd supports at most {max}",
@@ -223,7 +234,7 @@ fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
 }
 
 /// Checks that all tables are in the member's VPC, because a route can name only an interface of its own VPC.
-fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
+fn of_one_vpc(seen: &Ec2SetupObservation, tables: &[RouteTableAttributes]) -> Vec<DoctorFinding> {
     let check = "vpc";
     let own = match &seen.interface {
         Some(Ok(facts)) => Some(facts.vpc.as_str()),
@@ -235,8 +246,8 @@ fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
     let others = tables.iter().filter(|t| t.vpc != vpc);
     let mut all: Vec<_> = others
         .map(|t| {
-            Finding::new(
-                Level::Fail,
+            DoctorFinding::new(
+                FindingLevel::Fail,
                 check,
                 format!("{} is of {}, but {subject} of {vpc}", t.id, t.vpc),
                 "a route can name an interface of its own VPC only: EC2 refuses the change",
@@ -245,14 +256,14 @@ fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
         })
         .collect();
     if all.is_empty() && own.is_some() && !tables.is_empty() {
-        all.push(Finding::ok(check, format!("the tables and the interface are in {vpc}")));
+        all.push(DoctorFinding::ok(check, format!("the tables and the interface are in {vpc}")));
     }
     all
 }
 
-fn foreign((table, vpc): (&RouteTableId, &String)) -> Finding {
-    Finding::new(
-        Level::Warn,
+fn foreign((table, vpc): (&RouteTableId, &String)) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
         "vpc",
         format!("{table} has the tag, but belongs to another VPC, {vpc}: vipd leaves it alone"),
         "a policy that goes by the tag lets this cluster's role change the routes of that VPC",
@@ -261,19 +272,19 @@ fn foreign((table, vpc): (&RouteTableId, &String)) -> Finding {
 }
 
 /// Reports whether requests to EC2 and STS go directly or through the proxy.
-fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
+fn ways(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
     let check = "ec2";
     if seen.reached.is_empty() && seen.tables.is_ok() {
         let why = if config.aws.use_proxy { "no proxy is set for it" } else { "aws.use_proxy = false" };
-        return vec![Finding::ok(check, format!("EC2 is asked directly: {why}"))];
+        return vec![DoctorFinding::ok(check, format!("EC2 is asked directly: {why}"))];
     }
-    let one = |Reached { host, proxy, past }: &Reached| match past {
-        None => Finding::ok(
+    let one = |EndpointProxyStatus { host, proxy, bypass_reason: past }: &EndpointProxyStatus| match past {
+        None => DoctorFinding::ok(
             check,
             format!("{host} is reached through the proxy {proxy}, as the environment says"),
         ),
-        Some(why) => Finding::new(
-            Level::Warn,
+        Some(why) => DoctorFinding::new(
+            FindingLevel::Warn,
             check,
             format!(
                 "{host} is asked directly, since the proxy {proxy} of the environment does not lead there: {why}"
@@ -286,9 +297,9 @@ fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
 }
 
 /// Reports that EC2 did not respond before the doctor's timeout.
-pub fn silent(after: Duration) -> Finding {
-    Finding::new(
-        Level::Fail,
+pub fn silent(after: Duration) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Fail,
         "ec2",
         format!("EC2 did not answer within {} s: findings may be missing", after.as_secs()),
         "no route can be changed from here",
@@ -296,12 +307,12 @@ pub fn silent(after: Duration) -> Finding {
     )
 }
 
-fn vip_outside(config: &Config, tables: &[TableFacts]) -> Vec<Finding> {
+fn vip_outside(config: &Config, tables: &[RouteTableAttributes]) -> Vec<DoctorFinding> {
     let check = "vip-address";
     let local = || tables.iter().flat_map(|t| &t.local);
     let one = |vip: &vipd_model::Vip| match local().find(|cidr| cidr.contains(&vip.ip())) {
-        Some(cidr) => Finding::new(
-            Level::Fail,
+        Some(cidr) => DoctorFinding::new(
+            FindingLevel::Fail,
             check,
             format!("{vip} lies inside the VPC's CIDR {cidr}"),
             "EC2 delivers that by itself, and no route can change it",
@@ -310,16 +321,16 @@ fn vip_outside(config: &Config, tables: &[TableFacts]) -> Vec<Finding> {
         None => {
             let known: BTreeSet<_> = local().map(ToString::to_string).collect();
             let known: Vec<_> = known.into_iter().collect();
-            Finding::ok(check, format!("{vip} lies outside of {}", known.join(", ")))
+            DoctorFinding::ok(check, format!("{vip} lies outside of {}", known.join(", ")))
         }
     };
     config.vip.addresses.iter().map(one).collect()
 }
 
-fn interface(config: &Config, seen: &Seen) -> Finding {
+fn interface(config: &Config, seen: &Ec2SetupObservation) -> DoctorFinding {
     let Some(eni) = &seen.eni else {
-        return Finding::new(
-            Level::Fail,
+        return DoctorFinding::new(
+            FindingLevel::Fail,
             ENI,
             "this member's network interface is not known",
             "no route can be pointed to it",
@@ -328,15 +339,15 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     };
     let off = turn_check_off(eni);
     match &seen.interface {
-        None => Finding::new(
-            Level::Warn,
+        None => DoctorFinding::new(
+            FindingLevel::Warn,
             ENI,
             format!("{eni} was not read"),
             "a source/dest check that is on would not be seen",
             off,
         ),
-        Some(Ok(facts)) if !facts.attached => Finding::new(
-            Level::Fail,
+        Some(Ok(facts)) if !facts.attached => DoctorFinding::new(
+            FindingLevel::Fail,
             ENI,
             format!("{eni} exists, but is attached to no instance"),
             "routes to it are black holes",
@@ -345,10 +356,10 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
                  correct aws.eni"
             ),
         ),
-        Some(Ok(facts)) if !facts.source_dest_check => Finding::ok(ENI, format!("off, on {eni}")),
+        Some(Ok(facts)) if !facts.source_dest_check => DoctorFinding::ok(ENI, format!("off, on {eni}")),
         Some(Ok(_)) => check_is_on(config.aws.source_dest_check, eni, off),
-        Some(Err(error @ CloudError::NotFound { .. })) => Finding::new(
-            Level::Fail,
+        Some(Err(error @ CloudError::NotFound { .. })) => DoctorFinding::new(
+            FindingLevel::Fail,
             ENI,
             format!(
                 "EC2 knows no {eni} in {}: {error}",
@@ -357,8 +368,8 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             "no route can be pointed to it",
             "correct aws.eni or aws.region, or attach the interface",
         ),
-        Some(Err(error)) => Finding::new(
-            Level::Warn,
+        Some(Err(error)) => DoctorFinding::new(
+            FindingLevel::Warn,
             ENI,
             format!("{eni} cannot be read: {error}"),
             "a source/dest check that is on would not be seen; EC2 then drops what is sent from or to the VIP",
@@ -379,10 +390,10 @@ fn turn_check_off(eni: &EniId) -> String {
     format!("aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check")
 }
 
-fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> Finding {
+fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> DoctorFinding {
     let finding = |result: &str| {
         let why = format!("EC2 drops what is sent from or to the VIP{result}");
-        Finding::new(Level::Fail, ENI, format!("the source/dest check of {eni} is on"), why, off)
+        DoctorFinding::new(FindingLevel::Fail, ENI, format!("the source/dest check of {eni} is on"), why, off)
     };
     match setting {
         SourceDestCheck::Fix => finding("; vipd could not switch it off"),
@@ -391,42 +402,42 @@ fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> Finding {
         SourceDestCheck::Ignore => finding(
             "; with aws.source_dest_check = \"ignore\" this member takes the VIP all the same, and would answer nobody",
         )
-        .blocking(Blocked::Vips),
+        .blocking(BlockedClients::Vips),
     }
 }
 
 /// Checks the return path. A host with two interfaces may receive requests on one and send responses through the other.
 /// The responses have the VIP as their source address, so EC2 drops them if the outgoing interface has its source/dest
 /// check on.
-fn way_back(seen: &Seen) -> Option<Finding> {
+fn way_back(seen: &Ec2SetupObservation) -> Option<DoctorFinding> {
     let (name, other) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = &other.eni;
     if !other.source_dest_check {
-        return Some(Finding::ok(ENI, format!("off, on {eni} ({name}), by which this host answers")));
+        return Some(DoctorFinding::ok(ENI, format!("off, on {eni} ({name}), by which this host answers")));
     }
     Some(
-        Finding::new(
-            Level::Fail,
+        DoctorFinding::new(
+            FindingLevel::Fail,
             ENI,
             format!("the source/dest check of {eni} is on, and this host responds through it ({name})"),
             "EC2 drops the answers that come from the VIP: clients get none from this member",
             turn_check_off(eni),
         )
-        .blocking(Blocked::Vips),
+        .blocking(BlockedClients::Vips),
     )
 }
 
 /// Warns if forwarded packets and routed packets arrive on different interfaces. Forwarded packets arrive on the
 /// interface of the default route, unless `vip.interface` names another one.
-fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
+fn forwarded_way_in(config: &Config, seen: &Ec2SetupObservation) -> Option<DoctorFinding> {
     if config.relay_limit.is_zero() {
         return None;
     }
     let (name, _) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = seen.eni.as_ref()?;
     [name, "lo"].contains(&config.vip.interface.as_str()).then(|| {
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             "relay",
             format!("forwarded packets arrive on {name}, but the routes point to another interface ({eni})"),
             "a firewall rule by interface or a strict rp_filter can drop them, and clients get no answer during a move",
@@ -436,13 +447,13 @@ fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
 }
 
 /// Compares this host's clock with EC2's. EC2 refuses a request whose time is five minutes off.
-fn clock(seen: &Seen) -> Finding {
+fn clock(seen: &Ec2SetupObservation) -> DoctorFinding {
     let check = "clock";
     let mend = "install chrony with the line `server 169.254.169.123 prefer iburst`; systemctl enable --now chrony \
                 (chronyd on RHEL and Amazon Linux)";
     let Some(ahead) = seen.clock_ahead else {
-        return Finding::new(
-            Level::Warn,
+        return DoctorFinding::new(
+            FindingLevel::Warn,
             check,
             "EC2 has not reported its time",
             "a clock that is wrong by five minutes stops every call to EC2",
@@ -457,38 +468,41 @@ fn clock(seen: &Seen) -> Finding {
         off if off > 240 && seen.tables.is_ok() => {
             found += "; EC2 answers, since vipd signs its requests by EC2's time";
             (
-                Level::Warn,
+                FindingLevel::Warn,
                 "EC2 refuses the first request after each start, and the times in the log are wrong",
             )
         }
-        off if off > 240 => (Level::Fail, "EC2 refuses requests whose time is more than five minutes off"),
-        off if off > 5 => (Level::Warn, "at five minutes EC2 refuses requests"),
-        _ if seen.time_service.is_none() => (Level::Warn, "a clock that nothing corrects drifts away"),
-        _ => return Finding::ok(check, found),
+        off if off > 240 => {
+            (FindingLevel::Fail, "EC2 refuses requests whose time is more than five minutes off")
+        }
+        off if off > 5 => (FindingLevel::Warn, "at five minutes EC2 refuses requests"),
+        _ if seen.time_service.is_none() => (FindingLevel::Warn, "a clock that nothing corrects drifts away"),
+        _ => return DoctorFinding::ok(check, found),
     };
-    Finding::new(level, check, found, why, mend)
+    DoctorFinding::new(level, check, found, why, mend)
 }
 
 /// Builds the problem to report when EC2 denies `action`. `on` names the affected resources. The suggested fix depends
 /// on `error`.
-fn denial(action: &str, on: impl std::fmt::Display, error: &Explanation) -> proto::Problem {
-    proto::Problem::new(Kind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
+fn denial(action: &str, on: impl std::fmt::Display, error: &ErrorExplanation) -> proto::Problem {
+    proto::Problem::new(ProblemKind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
         .with_remedy("vipctl iam-policy prints all that the role needs")
         .because_of(error)
 }
 
 /// Reports the result of the ModifyNetworkInterfaceAttribute DryRun. vipd needs this permission only to turn the
 /// source/dest check off, which it does with `source_dest_check = "fix"`.
-pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> {
+pub fn may_fix(seen: &Ec2SetupObservation, result: &Result<(), CloudError>) -> Option<DoctorFinding> {
     let eni = seen.eni.as_ref()?;
     match result {
-        Ok(()) => {
-            Some(Finding::ok(PERMISSION, format!("ec2:ModifyNetworkInterfaceAttribute is allowed on {eni}")))
-        }
+        Ok(()) => Some(DoctorFinding::ok(
+            PERMISSION,
+            format!("ec2:ModifyNetworkInterfaceAttribute is allowed on {eni}"),
+        )),
         Err(error @ CloudError::Unauthorized { .. }) => {
             let is_off = matches!(&seen.interface, Some(Ok(facts)) if !facts.source_dest_check);
-            Some(Finding::from_problem(
-                if is_off { Level::Warn } else { Level::Fail },
+            Some(DoctorFinding::from_problem(
+                if is_off { FindingLevel::Warn } else { FindingLevel::Fail },
                 PERMISSION,
                 &denial("ModifyNetworkInterfaceAttribute", eni, &error.explain()),
                 "aws.source_dest_check is \"fix\": a check that is on, as on every new interface, stays on, and this \
@@ -503,16 +517,16 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
 /// The findings from the DryRuns. `tables` holds either route tables or Elastic IPs. `rights` has the latest results
 /// for ReplaceRoute and AssociateAddress. `create` has this examination's results for CreateRoute.
 pub fn permissions(
-    tables: &[Resource],
+    tables: &[RouteResource],
     rights: &[proto::Right],
     create: &[(RouteTableId, Result<(), CloudError>)],
-) -> Vec<Finding> {
+) -> Vec<DoctorFinding> {
     let mut all = Vec::new();
     let (action, why) = match tables.first() {
-        Some(Resource::ElasticIp(_)) => {
+        Some(RouteResource::ElasticIp(_)) => {
             ("AssociateAddress", "a failover onto this member leaves that Elastic IP where it was")
         }
-        Some(Resource::Table(_)) | None => {
+        Some(RouteResource::Table(_)) | None => {
             ("ReplaceRoute", "a failover onto this member leaves that table's route where it was")
         }
     };
@@ -529,13 +543,15 @@ pub fn permissions(
         |right| &right.route_table,
         |right, ids| Some(denial(action, ids, &right.explain_error())),
     );
-    all.extend(denials.iter().map(|denial| Finding::from_problem(Level::Fail, PERMISSION, denial, why)));
+    all.extend(
+        denials.iter().map(|denial| DoctorFinding::from_problem(FindingLevel::Fail, PERMISSION, denial, why)),
+    );
     if !allowed.is_empty() {
-        all.push(Finding::ok(PERMISSION, format!("ec2:{action} is allowed on {}", allowed.join(", "))));
+        all.push(DoctorFinding::ok(PERMISSION, format!("ec2:{action} is allowed on {}", allowed.join(", "))));
     }
     if !unknown.is_empty() {
-        all.push(Finding::new(
-            Level::Warn,
+        all.push(DoctorFinding::new(
+            FindingLevel::Warn,
             PERMISSION,
             format!("not known yet for {}", unknown.join(", ")),
             "vipd checks one table or Elastic IP a minute, and about four more with each vipctl doctor, but none during or shortly after a move",
@@ -543,11 +559,16 @@ pub fn permissions(
         ));
     }
     for (id, result) in create {
-        let allowed = Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}"));
+        let allowed = DoctorFinding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}"));
         match result {
             Err(error @ CloudError::Unauthorized { .. }) => {
                 let denial = denial("CreateRoute", id, &error.explain());
-                all.push(Finding::from_problem(Level::Fail, PERMISSION, &denial, "aws.create_missing is on"));
+                all.push(DoctorFinding::from_problem(
+                    FindingLevel::Fail,
+                    PERMISSION,
+                    &denial,
+                    "aws.create_missing is on",
+                ));
             }
             Ok(()) => all.push(allowed),
             Err(error) if error.says_route_exists() => all.push(allowed),

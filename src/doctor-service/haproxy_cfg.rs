@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::Doctor;
 use vipd_api::haproxy_cfg::not_loaded;
 use vipd_api::proto;
-use vipd_doctor_checks::haproxy::{self, Inspection, Loaded};
-use vipd_health::UnknownStart;
+use vipd_doctor_checks::haproxy::{self, CfgLoadState, HaproxyCfgInspection};
+use vipd_health::HaproxyUptimeError;
 use vipd_model::{millis, truncate};
-use vipd_node::rpc::admin_handler::CannotTell;
+use vipd_node::rpc::admin_handler::HaproxyFilesError;
 use vipd_runtime::{send_if_changed, until};
 
 /// How often the files' times are checked while HAProxy's process stays the same. Only a changed file is read again.
@@ -28,7 +28,7 @@ impl Doctor {
     }
 
     /// Returns whether HAProxy runs its files, and why its start is unknown if vipd has asked in vain.
-    pub(super) async fn loaded(&self) -> (Loaded, Option<UnknownStart>) {
+    pub(super) async fn loaded(&self) -> (CfgLoadState, Option<HaproxyUptimeError>) {
         let (config, root) = (self.config(), self.root.clone());
         let started = match &config.health.haproxy_socket {
             Some(socket) => Some(vipd_health::start_time(socket).await),
@@ -37,17 +37,17 @@ impl Doctor {
         let inspect = move || haproxy::inspect(&root, &config.health, started.and_then(Result::ok));
         // The task fails only while the process exits.
         let Ok(inspection) = tokio::task::spawn_blocking(inspect).await else {
-            return (Loaded::NoProcess, Some(UnknownStart::NoResponse));
+            return (CfgLoadState::NoProcess, Some(HaproxyUptimeError::NoResponse));
         };
         send_if_changed(&self.haproxy_cfg, Some(self.report(&inspection)));
         (inspection.loaded, started.and_then(Result::err))
     }
 
-    fn report(&self, inspection: &Inspection) -> proto::HaproxyCfg {
+    fn report(&self, inspection: &HaproxyCfgInspection) -> proto::HaproxyCfg {
         let (loaded, changed) = match &inspection.loaded {
-            Loaded::Yes => (Some(true), String::new()),
-            Loaded::No(path) => (Some(false), truncate(path)),
-            Loaded::Unknown(_) | Loaded::NoProcess => (None, String::new()),
+            CfgLoadState::Yes => (Some(true), String::new()),
+            CfgLoadState::No(path) => (Some(false), truncate(path)),
+            CfgLoadState::Unknown(_) | CfgLoadState::NoProcess => (None, String::new()),
         };
         let keyed = inspection.digest.zip(self.cluster_id.get());
         proto::HaproxyCfg {
@@ -57,23 +57,28 @@ impl Doctor {
         }
     }
 
-    pub(super) async fn vouch_for_files(&self) -> Result<proto::HaproxyFiles, CannotTell> {
+    pub(super) async fn vouch_for_files(&self) -> Result<proto::HaproxyFiles, HaproxyFilesError> {
         if self.config().is_witness() {
             return Ok(proto::HaproxyFiles::default());
         }
         let problem = match self.loaded().await {
-            (_, Some(UnknownStart::NoResponse)) => "HAProxy does not answer on its runtime socket".to_owned(),
-            (Loaded::Yes, _) => String::new(),
-            (Loaded::No(path), _) => not_loaded(&path),
-            (Loaded::Unknown(doubt), _) => {
-                return Err(CannotTell { why: haproxy::describe(&doubt), remedy: haproxy::remedy(&doubt) });
+            (_, Some(HaproxyUptimeError::NoResponse)) => {
+                "HAProxy does not answer on its runtime socket".to_owned()
             }
-            (Loaded::NoProcess, Some(UnknownStart::NotReported)) => {
-                return Err(CannotTell::new("HAProxy is older than 2.4", "upgrade HAProxy"));
+            (CfgLoadState::Yes, _) => String::new(),
+            (CfgLoadState::No(path), _) => not_loaded(&path),
+            (CfgLoadState::Unknown(doubt), _) => {
+                return Err(HaproxyFilesError {
+                    why: haproxy::describe(&doubt),
+                    remedy: haproxy::remedy(&doubt),
+                });
             }
-            (Loaded::NoProcess, None) => {
+            (CfgLoadState::NoProcess, Some(HaproxyUptimeError::NotReported)) => {
+                return Err(HaproxyFilesError::new("HAProxy is older than 2.4", "upgrade HAProxy"));
+            }
+            (CfgLoadState::NoProcess, None) => {
                 let remedy = "set it to the path of a `stats socket` line in haproxy.cfg";
-                return Err(CannotTell::new("health.haproxy_socket is not set", remedy));
+                return Err(HaproxyFilesError::new("health.haproxy_socket is not set", remedy));
             }
         };
         let (config, root) = (self.config(), self.root.clone());

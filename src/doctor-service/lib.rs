@@ -32,22 +32,22 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::blockers::Checks;
-use vipd_api::problem::Kind;
+use self::blockers::BlockerSource;
+use vipd_api::problem::ProblemKind;
 use vipd_api::proto;
 use vipd_api::report;
 use vipd_api::words::ClusterState;
-use vipd_cloud_traits::inspect::{Inspect, UnmanagedTables};
-use vipd_config::iam::{Policies, Whereabouts};
-use vipd_config::{Config, InForce, SourceDestCheck};
-use vipd_doctor_checks::finding::{Finding, Level};
-use vipd_doctor_checks::host::Root;
+use vipd_cloud_traits::inspect::{CloudInspector, UnmanagedRouteTables};
+use vipd_config::iam::{ArnComponents, IamPolicySet};
+use vipd_config::{ActiveConfig, Config, SourceDestCheck};
+use vipd_doctor_checks::finding::{DoctorFinding, FindingLevel};
+use vipd_doctor_checks::host::FilesystemRoot;
 use vipd_doctor_checks::{address, cluster, disk, health, host, of_the_host, own_ports, service_ports};
 use vipd_engine::decide::Event;
-use vipd_model::route::{CloudError, Stamp, Swap, Verb};
-use vipd_model::{Checkup, EniId, GroupId, Resource, RouteKey, RouteTableId, Time, Vip, millis};
-use vipd_net::survey::{self, Network};
-use vipd_node::rpc::admin_handler::{CannotTell, Examiner};
+use vipd_model::route::{CloudError, Ec2RequestStamp, RouteSwap, SwapAction};
+use vipd_model::{ClusterId, EniId, HealthSummary, RouteKey, RouteResource, RouteTableId, Time, Vip, millis};
+use vipd_net::survey::{self, HostNetworkSnapshot};
+use vipd_node::rpc::admin_handler::{HaproxyFilesError, MemberExaminer};
 use vipd_runtime::clock;
 
 /// The maximum number of tables that one examination checks with a DryRun. The limit leaves about half of EC2's burst
@@ -69,15 +69,15 @@ const EC2_TIMEOUT: Duration = Duration::from_secs(3);
 /// Examines one member.
 pub struct Doctor {
     /// The configuration that is in force.
-    pub in_force: watch::Receiver<InForce>,
+    pub in_force: watch::Receiver<ActiveConfig>,
     /// Set once this member has learned its region and network interface, normally from IMDS.
-    pub place: OnceLock<Place>,
-    pub health: watch::Receiver<Checkup>,
+    pub ec2_context: OnceLock<Ec2Context>,
+    pub health: watch::Receiver<HealthSummary>,
     /// Describes what this member is waiting for before it can join a cluster.
     pub waits: watch::Receiver<String>,
-    pub root: Root,
+    pub root: FilesystemRoot,
     /// The current term and claim epoch, which are attached to EC2 requests.
-    pub stamp: watch::Receiver<Stamp>,
+    pub stamp: watch::Receiver<Ec2RequestStamp>,
     /// Passes the results of DryRuns to the engine.
     pub events: mpsc::Sender<Event>,
     /// When the last DryRuns were sent. If the endpoint ignores the DryRun flag, this is set to `Time::MAX`, which
@@ -94,14 +94,14 @@ pub struct Doctor {
     /// What this member's report says of HAProxy's files (`haproxy_cfg.rs`).
     pub haproxy_cfg: watch::Sender<Option<proto::HaproxyCfg>>,
     /// The key of their checksum. Set once this member has found its cluster.
-    pub cluster_id: OnceLock<GroupId>,
+    pub cluster_id: OnceLock<ClusterId>,
     /// Makes the daemon read its interface at once, so that it knows what an examination has seen.
     pub read_interface: Arc<Notify>,
 }
 
 /// The EC2 client for this member's region, and the member's network interface.
-pub struct Place {
-    pub cloud: Arc<dyn Inspect>,
+pub struct Ec2Context {
+    pub cloud: Arc<dyn CloudInspector>,
     pub eni: Option<EniId>,
 }
 
@@ -122,19 +122,20 @@ impl Doctor {
         Arc::clone(&self.in_force.borrow().config)
     }
 
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> Ec2RequestStamp {
         *self.stamp.borrow()
     }
 
     fn unread_notices(&self) -> Option<proto::Problem> {
         let (me, why) = (&self.config().member, self.notices_problem.borrow().clone()?);
-        let problem = proto::Problem::new(Kind::NoticesUnread, format!("{me} cannot read AWS's notices"));
+        let problem =
+            proto::Problem::new(ProblemKind::NoticesUnread, format!("{me} cannot read AWS's notices"));
         let remedy = "let vipd reach the instance metadata service, or set aws.read_notices = false";
         Some(problem.because(&why).of_members([me]).with_remedy(remedy))
     }
 
-    async fn policies(&self, status: proto::Status) -> Policies {
-        let tables = match self.place.get() {
+    async fn policies(&self, status: proto::Status) -> IamPolicySet {
+        let tables = match self.ec2_context.get() {
             Some(place) => {
                 let survey = tokio::time::timeout(EC2_TIMEOUT, place.cloud.survey(self.stamp())).await;
                 survey.ok().and_then(Result::ok).unwrap_or_default()
@@ -152,8 +153,8 @@ impl Doctor {
         } else {
             Vec::new()
         };
-        let region = self.place.get().and_then(|place| place.cloud.region()).map(str::to_owned);
-        self.config().iam_policies(&Whereabouts { region, account, host_account, enis })
+        let region = self.ec2_context.get().and_then(|place| place.cloud.region()).map(str::to_owned);
+        self.config().iam_policies(&ArnComponents { region, account, host_account, enis })
     }
 
     /// Returns the AWS account that owns this member's interface. Skips the lookup unless the IAM policy refers to an
@@ -163,7 +164,7 @@ impl Doctor {
         if config.vip.elastic_ips.is_empty() && config.aws.source_dest_check != SourceDestCheck::Fix {
             return None;
         }
-        let Place { cloud, eni } = self.place.get()?;
+        let Ec2Context { cloud, eni } = self.ec2_context.get()?;
         let read = cloud.interface_addresses(eni.as_ref()?, self.stamp());
         let interface = tokio::time::timeout(EC2_TIMEOUT, read).await.ok()?.ok()?;
         Some(interface.account).filter(|id| !id.is_empty())
@@ -172,10 +173,10 @@ impl Doctor {
     /// Runs the EC2 checks and logs the failures. This reveals a wrong region, VPC or table at startup, rather than
     /// during the first failover (FAULTS 47).
     pub async fn tell_of_ec2(&self) {
-        let Some(place) = self.place.get() else { return };
-        let (_, findings) = self.judge_ec2(place, self.look(place, &[])).await;
+        let Some(place) = self.ec2_context.get() else { return };
+        let (_, findings) = self.judge_ec2(place, self.observe_ec2(place, &[])).await;
         for found in findings {
-            if found.level == Level::Fail {
+            if found.level == FindingLevel::Fail {
                 tracing::error!(check = found.check, why = %found.why, fix = %found.mend, "{}", found.finding);
             }
         }
@@ -185,9 +186,9 @@ impl Doctor {
     /// as they are.
     async fn judge_ec2(
         &self,
-        place: &Place,
-        look: impl Future<Output = ec2::Seen>,
-    ) -> (ec2::Seen, Vec<Finding>) {
+        place: &Ec2Context,
+        look: impl Future<Output = ec2::Ec2SetupObservation>,
+    ) -> (ec2::Ec2SetupObservation, Vec<DoctorFinding>) {
         let config = self.config();
         let read_elastic_ips = async {
             if config.vip.elastic_ips.is_empty() {
@@ -202,16 +203,16 @@ impl Doctor {
         let are_elastic_ips_read =
             of_elastic_ips.is_none_or(|seen| seen.elastic_ips.is_ok() && seen.default_route.is_ok());
         if matches!(seen.interface, Some(Ok(_))) && are_elastic_ips_read {
-            self.set_blockers(Checks::Ec2, &findings);
+            self.set_blockers(BlockerSource::Ec2, &findings);
         }
         (seen, findings)
     }
 
-    async fn look(&self, place: &Place, members: &[proto::Member]) -> ec2::Seen {
+    async fn observe_ec2(&self, place: &Ec2Context, members: &[proto::Member]) -> ec2::Ec2SetupObservation {
         let (cloud, stamp) = (&place.cloud, self.stamp());
         let (tables, unmanaged, seen) =
             tokio::join!(cloud.survey(stamp), cloud.unmanaged_tables(stamp), self.look_at_interfaces(place));
-        ec2::Seen {
+        ec2::Ec2SetupObservation {
             tables,
             unmanaged,
             members: members.iter().map(|m| m.eni.clone()).collect(),
@@ -222,8 +223,8 @@ impl Doctor {
         }
     }
 
-    /// Like [`Self::look`], but reads no route table.
-    async fn look_at_interfaces(&self, place: &Place) -> ec2::Seen {
+    /// Like [`Self::observe_ec2`], but reads no route table.
+    async fn look_at_interfaces(&self, place: &Ec2Context) -> ec2::Ec2SetupObservation {
         let stamp = self.stamp();
         let interface = async {
             let eni = place.eni.as_ref()?;
@@ -241,12 +242,12 @@ impl Doctor {
             let mac = self.root.read(&format!("sys/class/net/{name}/address"))?.trim().to_ascii_lowercase();
             enis.unwrap_or_default().into_iter().find(|eni| eni.mac == mac).map(|eni| (name, eni))
         });
-        ec2::Seen {
+        ec2::Ec2SetupObservation {
             region: place.cloud.region().map(str::to_owned),
             eni: place.eni.clone(),
             tables: Ok(Vec::new()),
             members: Vec::new(),
-            unmanaged: Ok(UnmanagedTables::default()),
+            unmanaged: Ok(UnmanagedRouteTables::default()),
             foreign: place.cloud.foreign_tables(),
             interface,
             answers_by,
@@ -260,10 +261,10 @@ impl Doctor {
     /// with the oldest result. `me` holds the earlier results, and is updated with the new ones.
     async fn dry_run(
         &self,
-        place: &Place,
+        place: &Ec2Context,
         status: &proto::Status,
         me: &mut proto::Member,
-        resources: &[Resource],
+        resources: &[RouteResource],
     ) -> DryRunResults {
         let mut results = DryRunResults::default();
         let Some(eni) = &place.eni else { return results };
@@ -271,14 +272,15 @@ impl Doctor {
             return results;
         }
         let config = self.config();
-        let age = |id: &Resource| {
+        let age = |id: &RouteResource| {
             let right = me.rights.iter().find(|r| r.route_table == id.as_str());
             right.map_or(u64::MAX, |r| if r.allowed { r.age_ms } else { u64::MAX - 1 })
         };
         let mut order: Vec<_> = resources.to_vec();
         order.sort_by_key(|id| std::cmp::Reverse(age(id)));
         order.truncate(DRY_RUNS_MAX);
-        let swaps: Vec<Swap> = order.iter().flat_map(|resource| swaps(&config, me, eni, resource)).collect();
+        let swaps: Vec<RouteSwap> =
+            order.iter().flat_map(|resource| swaps(&config, me, eni, resource)).collect();
         let asked = swaps.into_iter().map(|swap| async move {
             let result = place.cloud.dry_run_swap(swap.clone(), self.stamp()).await;
             (swap, result)
@@ -291,7 +293,7 @@ impl Doctor {
         results.fix = fix;
         for (swap, result) in asked {
             let table = swap.route.resource();
-            if let (Verb::Create, Resource::Table(table)) = (swap.verb, &table) {
+            if let (SwapAction::Create, RouteResource::Table(table)) = (swap.action, &table) {
                 results.created.push((table.clone(), result));
                 continue;
             }
@@ -332,7 +334,7 @@ impl Doctor {
         true
     }
 
-    async fn findings(&self, status: proto::Status) -> Vec<Finding> {
+    async fn findings(&self, status: proto::Status) -> Vec<DoctorFinding> {
         let config = self.config();
         let name = config.member.as_str();
         let mut me = status.members.iter().find(|m| m.name == name).cloned().unwrap_or_default();
@@ -343,12 +345,12 @@ impl Doctor {
             let mut all =
                 of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules, private_ips)
                     .await;
-            self.set_blockers(Checks::Bind, &all);
+            self.set_blockers(BlockerSource::Bind, &all);
             all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
             let why = "vipd would not move the clients before AWS stops this host";
             all.extend(
                 self.unread_notices()
-                    .map(|unread| Finding::from_problem(Level::Warn, "notices", &unread, why)),
+                    .map(|unread| DoctorFinding::from_problem(FindingLevel::Warn, "notices", &unread, why)),
             );
             all
         };
@@ -371,8 +373,8 @@ impl Doctor {
         all
     }
 
-    async fn of_ec2_in_time(&self, status: &proto::Status, me: &mut proto::Member) -> Vec<Finding> {
-        let Some(place) = self.place.get() else { return vec![cluster::nowhere(&self.waits.borrow())] };
+    async fn of_ec2_in_time(&self, status: &proto::Status, me: &mut proto::Member) -> Vec<DoctorFinding> {
+        let Some(place) = self.ec2_context.get() else { return vec![cluster::nowhere(&self.waits.borrow())] };
         let mut all = Vec::new();
         let asked = self.of_ec2(place, status, me, &mut all);
         if tokio::time::timeout(EC2_TIMEOUT, asked).await.is_err() {
@@ -384,18 +386,18 @@ impl Doctor {
     /// Runs the EC2 checks. Findings are appended to `all` as they become available, so that they survive a timeout.
     async fn of_ec2(
         &self,
-        place: &Place,
+        place: &Ec2Context,
         status: &proto::Status,
         me: &mut proto::Member,
-        all: &mut Vec<Finding>,
+        all: &mut Vec<DoctorFinding>,
     ) {
         self.read_interface.notify_one();
-        let (seen, findings) = self.judge_ec2(place, self.look(place, &status.members)).await;
+        let (seen, findings) = self.judge_ec2(place, self.observe_ec2(place, &status.members)).await;
         all.extend(findings);
         if let Ok(tables) = &seen.tables {
-            let tables: Vec<_> = tables.iter().map(|t| Resource::Table(t.id.clone())).collect();
+            let tables: Vec<_> = tables.iter().map(|t| RouteResource::Table(t.id.clone())).collect();
             let elastic_ips: Vec<_> =
-                self.config().vip.elastic_ips.iter().cloned().map(Resource::ElasticIp).collect();
+                self.config().vip.elastic_ips.iter().cloned().map(RouteResource::ElasticIp).collect();
             let results = self.dry_run(place, status, me, &[&tables[..], &elastic_ips].concat()).await;
             all.extend(ec2::permissions(&tables, &me.rights, &results.created));
             all.extend(ec2::permissions(&elastic_ips, &me.rights, &[]));
@@ -426,7 +428,7 @@ impl Doctor {
 }
 
 /// Lists this host's interfaces and listening sockets, excluding vipd's own sockets.
-async fn network(config: &Config) -> io::Result<Network> {
+async fn network(config: &Config) -> io::Result<HostNetworkSnapshot> {
     let own = own_ports::addresses(config);
     let mut network = survey::network().await?;
     network.listeners.retain(|listener| !own.contains(&listener.address));
@@ -440,25 +442,25 @@ fn private_ips(member: &proto::Member) -> Vec<Vip> {
 }
 
 /// The EC2 calls that would point `resource` at the member `me`.
-fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &Resource) -> Vec<Swap> {
-    let swap = |route, verb| Swap { route, eni: eni.clone(), verb };
+fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &RouteResource) -> Vec<RouteSwap> {
+    let swap = |route, verb| RouteSwap { route, eni: eni.clone(), action: verb };
     match resource {
-        Resource::Table(table) => {
-            let verbs = [Some(Verb::Replace), config.aws.create_missing.then_some(Verb::Create)];
+        RouteResource::Table(table) => {
+            let verbs = [Some(SwapAction::Replace), config.aws.create_missing.then_some(SwapAction::Create)];
             let route =
                 config.vip.addresses.first().map(|vip| RouteKey::Overlay { table: table.clone(), vip: *vip });
             verbs.into_iter().filter_map(|verb| Some(swap(route.clone()?, verb?))).collect()
         }
-        Resource::ElasticIp(allocation) => {
+        RouteResource::ElasticIp(allocation) => {
             let own = config.vip.elastic_ips.iter().zip(&me.private_ips).filter(|(id, _)| *id == allocation);
             let route = || RouteKey::Elastic { allocation: allocation.clone() };
-            own.filter_map(|(_, ip)| Some(swap(route(), Verb::Associate(ip.parse().ok()?)))).collect()
+            own.filter_map(|(_, ip)| Some(swap(route(), SwapAction::Associate(ip.parse().ok()?)))).collect()
         }
     }
 }
 
 /// Converts the result of a DryRun into a permission record. Returns `None` for errors unrelated to permissions.
-fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Right> {
+fn right(table: &RouteResource, result: &Result<(), CloudError>) -> Option<proto::Right> {
     let denied = match result {
         Ok(()) => None,
         Err(error @ CloudError::Unauthorized { .. }) => Some(error.explain()),
@@ -467,7 +469,7 @@ fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Rig
     Some(proto::Right::new(table, denied.as_ref(), 0))
 }
 
-impl Examiner for Doctor {
+impl MemberExaminer for Doctor {
     fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies> {
         Box::pin(async move {
             let all = self.policies(status).await;
@@ -501,7 +503,7 @@ impl Examiner for Doctor {
         })
     }
 
-    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, CannotTell>> {
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, HaproxyFilesError>> {
         Box::pin(self.vouch_for_files())
     }
 
@@ -535,7 +537,7 @@ impl Examiner for Doctor {
     fn local_warnings(&self) -> Vec<proto::Problem> {
         let me = &self.config().member;
         let no_metrics = self.metrics_problem.borrow().as_deref().map(|why| {
-            proto::Problem::new(Kind::NoMetrics, format!("{me} serves no metrics"))
+            proto::Problem::new(ProblemKind::NoMetrics, format!("{me} serves no metrics"))
                 .because(why)
                 .of_members([me])
         });

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use crate::Known;
+use crate::MaybeKnown;
 
 /// The prefixes that may precede the `@` in a TCP address.
 const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
@@ -11,16 +11,16 @@ const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mpt
 /// How the prefixes begin that never stand for a TCP socket of their own.
 const OTHER_PREFIXES: [&str; 8] = ["abns", "dgram+", "quic", "rhttp", "sockpair", "udp", "unix", "ux"];
 
-pub(crate) enum Address {
+pub(crate) enum HaproxyAddress {
     /// A host name is an unknown `ip` too.
-    Tcp { ip: Known<IpAddr>, ports: Known<RangeInclusive<u16>> },
+    Tcp { ip: MaybeKnown<IpAddr>, ports: MaybeKnown<RangeInclusive<u16>> },
     /// A Unix socket, UDP or QUIC.
     NotTcp,
     /// It may be any socket, as with an inherited file descriptor.
     Unknown,
 }
 
-impl Address {
+impl HaproxyAddress {
     pub(crate) fn parse(address: &str) -> Self {
         if is_not_tcp(address) {
             return Self::NotTcp;

@@ -3,18 +3,18 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::Known;
-use crate::address::Address;
+use crate::MaybeKnown;
+use crate::address::HaproxyAddress;
 
 /// A TCP address in a `bind` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bind {
+pub struct BindLine {
     /// `FILE:LINE`
     pub place: String,
     pub address: String,
     /// A host name is unknown too.
-    pub ip: Known<IpAddr>,
-    pub ports: Known<RangeInclusive<u16>>,
+    pub ip: MaybeKnown<IpAddr>,
+    pub ports: MaybeKnown<RangeInclusive<u16>>,
     pub transparent: bool,
     pub may_speak_http2: bool,
     /// A `.if` decides whether HAProxy uses the line.
@@ -23,21 +23,21 @@ pub struct Bind {
 
 /// The `bind` lines of a section.
 #[derive(Default)]
-pub(crate) struct Binds {
-    pub tcp: Vec<Bind>,
+pub(crate) struct SectionBinds {
+    pub tcp: Vec<BindLine>,
     /// One of their addresses may be any socket.
     pub has_unknown: bool,
 }
 
-impl Binds {
+impl SectionBinds {
     /// Leaves out a line with `namespace`, because a socket in another network namespace never receives the VIP's packets.
     pub(crate) fn add(&mut self, place: &str, addresses: &str, options: &[&str], is_conditional: bool) {
         if options.contains(&"namespace") {
             return;
         }
         for address in addresses.split(',') {
-            match Address::parse(address) {
-                Address::Tcp { ip, ports } => self.tcp.push(Bind {
+            match HaproxyAddress::parse(address) {
+                HaproxyAddress::Tcp { ip, ports } => self.tcp.push(BindLine {
                     place: place.to_owned(),
                     address: address.to_owned(),
                     ip,
@@ -46,14 +46,14 @@ impl Binds {
                     may_speak_http2: may_speak_http2(options),
                     is_conditional,
                 }),
-                Address::NotTcp => {}
-                Address::Unknown => self.has_unknown = true,
+                HaproxyAddress::NotTcp => {}
+                HaproxyAddress::Unknown => self.has_unknown = true,
             }
         }
     }
 }
 
-impl Bind {
+impl BindLine {
     pub fn has_port(&self, port: u16) -> bool {
         self.ports.as_ref().is_some_and(|ports| ports.contains(&port))
     }

@@ -5,8 +5,8 @@
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use ring::hmac;
 
-use crate::words::Line;
-use vipd_model::GroupId;
+use crate::words::CfgLine;
+use vipd_model::ClusterId;
 
 /// How many bytes of the HMAC a checksum shows. Two different files have the same checksum once in four billion times.
 const CHECKSUM_BYTES: usize = 4;
@@ -17,11 +17,11 @@ const BATCH_BYTES: usize = 16 << 10;
 /// A hash of the configuration's words. It never leaves the process: whoever knows the rest of a file could use it to test
 /// guesses of a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Digest([u8; SHA256_OUTPUT_LEN]);
+pub struct HaproxyCfgDigest([u8; SHA256_OUTPUT_LEN]);
 
-impl Digest {
+impl HaproxyCfgDigest {
     /// Returns the checksum that others may see. Its key is the cluster's random id, which only the members know.
-    pub fn checksum(&self, cluster: GroupId) -> String {
+    pub fn checksum(&self, cluster: ClusterId) -> String {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &cluster.to_bytes()), &self.0);
         tag.as_ref().iter().take(CHECKSUM_BYTES).map(|byte| format!("{byte:02x}")).collect()
     }
@@ -29,18 +29,18 @@ impl Digest {
 
 /// Hashes lines without their comments and layout. Variables stay as they are written, because they are meant to differ between
 /// hosts.
-pub(crate) struct Hasher {
+pub(crate) struct HaproxyCfgHasher {
     context: Context,
     /// The lines that are not hashed yet, with one space after each word.
     batch: String,
 }
 
-impl Hasher {
+impl HaproxyCfgHasher {
     pub(crate) fn new() -> Self {
         Self { context: Context::new(&SHA256), batch: String::new() }
     }
 
-    pub(crate) fn line(&mut self, line: &Line<'_>) {
+    pub(crate) fn line(&mut self, line: &CfgLine<'_>) {
         let words = match line.written.as_slice() {
             [] => return,
             // The address of a runtime socket concerns only its own host, as `health.haproxy_socket` does.
@@ -61,11 +61,11 @@ impl Hasher {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Digest {
+    pub(crate) fn finish(mut self) -> HaproxyCfgDigest {
         self.context.update(self.batch.as_bytes());
         let mut bytes = [0; SHA256_OUTPUT_LEN];
         bytes.copy_from_slice(self.context.finish().as_ref());
-        Digest(bytes)
+        HaproxyCfgDigest(bytes)
     }
 }
 
@@ -77,9 +77,9 @@ mod tests {
         "global\n stats socket /run/a.sock mode 660\nlisten web\n bind :80\n stats auth me:secret\n";
 
     fn checksum(text: &str, cluster: u128) -> String {
-        let mut hasher = Hasher::new();
-        text.split('\n').for_each(|line| hasher.line(&Line::split(line)));
-        hasher.finish().checksum(GroupId(cluster))
+        let mut hasher = HaproxyCfgHasher::new();
+        text.split('\n').for_each(|line| hasher.line(&CfgLine::split(line)));
+        hasher.finish().checksum(ClusterId(cluster))
     }
 
     #[test]

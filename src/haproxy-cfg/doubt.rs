@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use vipd_config::root::Root;
+use vipd_config::root::FilesystemRoot;
 
 /// The paths have a leading slash.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Doubt {
+pub enum HaproxyCfgUncertainty {
     /// Neither the process nor haproxy.service names files of this host, as when HAProxy runs in a container.
     Guessed,
     /// haproxy.service is not running, so its files are not those of a running HAProxy.
@@ -23,7 +23,7 @@ pub enum Doubt {
 }
 
 /// Returns what keeps vipd from opening `path`: the file itself, or the directory above it that vipd may not enter.
-pub(crate) fn closed_part(root: &Root, path: &str) -> String {
+pub(crate) fn closed_part(root: &FilesystemRoot, path: &str) -> String {
     let mut parts = Path::new(path).ancestors().filter_map(Path::to_str);
-    Root::shown(parts.find(|part| root.exists(part)).unwrap_or(path))
+    FilesystemRoot::shown(parts.find(|part| root.exists(part)).unwrap_or(path))
 }

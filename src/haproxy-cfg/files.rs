@@ -11,16 +11,16 @@ use std::time::SystemTime;
 
 use parking_lot::Mutex;
 
-use crate::Config;
-use crate::digest::{Digest, Hasher};
-use crate::doubt::{Doubt, closed_part};
-use crate::launch::{self, Launch};
-use crate::parser::Parser;
-use crate::words::Line;
-use vipd_config::file::Version;
-use vipd_config::root::Root;
-use vipd_model::CheckIntervals;
-use vipd_runtime::background::{self, Worker};
+use crate::ParsedHaproxyCfg;
+use crate::digest::{HaproxyCfgDigest, HaproxyCfgHasher};
+use crate::doubt::{HaproxyCfgUncertainty, closed_part};
+use crate::launch::{self, HaproxyInvocation};
+use crate::parser::HaproxyCfgParser;
+use crate::words::CfgLine;
+use vipd_config::file::FileVersion;
+use vipd_config::root::FilesystemRoot;
+use vipd_model::BackendCheckIntervals;
+use vipd_runtime::background::{self, BackgroundWorker};
 
 /// The maximum number of HAProxy's configuration files, and their total size. Generators write some megabytes.
 pub const FILES_MAX: usize = 10_000;
@@ -39,11 +39,11 @@ const LINES_PER_PRIORITY_CHECK: usize = 10_000;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Default)]
-pub struct Files {
-    pub config: Config,
-    pub check_intervals: CheckIntervals,
+pub struct HaproxyCfgFiles {
+    pub config: ParsedHaproxyCfg,
+    pub check_intervals: BackendCheckIntervals,
     /// `None` unless all files were read.
-    pub digest: Option<Digest>,
+    pub digest: Option<HaproxyCfgDigest>,
     /// The files that were not read.
     pub unread: Vec<String>,
     /// Those of them that vipd may not open, without their leading slash.
@@ -55,8 +55,8 @@ pub struct Files {
 }
 
 /// The files that vipd knows HAProxy is started with. Only a file that is missing or no ordinary file may be unread.
-pub struct KnownFiles {
-    pub files: Arc<Files>,
+pub struct ConfirmedCfgFiles {
+    pub files: Arc<HaproxyCfgFiles>,
     pub names_socket: bool,
     /// Which of the files and directories has changed last, and when.
     pub last_change: Option<(SystemTime, String)>,
@@ -66,23 +66,26 @@ pub struct KnownFiles {
 const LARGE_BYTES: u64 = 64 << 10;
 
 /// A result, with all that it depends on.
-type Recent = (Launch, Vec<Option<Version>>, Arc<Files>);
+type CfgCacheEntry = (HaproxyInvocation, Vec<Option<FileVersion>>, Arc<HaproxyCfgFiles>);
 
 /// The latest results, the newest last.
-static RECENT: Mutex<VecDeque<Recent>> = Mutex::new(VecDeque::new());
+static RECENT: Mutex<VecDeque<CfgCacheEntry>> = Mutex::new(VecDeque::new());
 
 /// Reads the files of the newest HAProxy.
-pub fn read(root: &Root) -> Arc<Files> {
+pub fn read(root: &FilesystemRoot) -> Arc<HaproxyCfgFiles> {
     background::run(|| read_once(root, launch::find(root))).unwrap_or_default()
 }
 
 /// Reads the files of the HAProxy that has the runtime socket `socket`, because a host may run several.
-pub fn read_beside(root: &Root, socket: Option<&Path>) -> Arc<Files> {
+pub fn read_beside(root: &FilesystemRoot, socket: Option<&Path>) -> Arc<HaproxyCfgFiles> {
     background::run(|| read_once(root, launch_beside(root, socket))).unwrap_or_default()
 }
 
 /// Like [`read_beside`], but fails unless vipd knows that HAProxy is started with these files, and may read them all.
-pub fn inspect(root: &Root, socket: Option<&Path>) -> Result<KnownFiles, Doubt> {
+pub fn inspect(
+    root: &FilesystemRoot,
+    socket: Option<&Path>,
+) -> Result<ConfirmedCfgFiles, HaproxyCfgUncertainty> {
     let inspect = || {
         let launch = launch_beside(root, socket);
         let files = read_once(root, launch.clone());
@@ -90,8 +93,9 @@ pub fn inspect(root: &Root, socket: Option<&Path>) -> Result<KnownFiles, Doubt> 
             return Err(doubt);
         }
         let paths = launch.arguments.iter().chain(&launch.files);
-        let last_change = paths.filter_map(|path| Some((changed(root, path)?, Root::shown(path)))).max();
-        Ok(KnownFiles { names_socket: has_socket(root, &files.config, socket), last_change, files })
+        let last_change =
+            paths.filter_map(|path| Some((changed(root, path)?, FilesystemRoot::shown(path)))).max();
+        Ok(ConfirmedCfgFiles { names_socket: has_socket(root, &files.config, socket), last_change, files })
     };
     // A host that has no thread to spare is no reason to give up on the gate.
     background::run(inspect).unwrap_or_else(|_| inspect())
@@ -99,37 +103,42 @@ pub fn inspect(root: &Root, socket: Option<&Path>) -> Result<KnownFiles, Doubt> 
 
 /// Returns the doubt that vipd would have under its unit, which hides HAProxy's process. This bypasses the kept results, because
 /// the calling thread may have other permissions than the one that has read them.
-pub fn doubt_under_unit(root: &Root) -> Option<Doubt> {
+pub fn doubt_under_unit(root: &FilesystemRoot) -> Option<HaproxyCfgUncertainty> {
     let launch = launch::of_unit(root);
     let files = parse(root, &launch, &versions(root, &launch));
-    doubt(root, &launch, &files).or_else(|| (!files.unread.is_empty()).then_some(Doubt::Unread(files.unread)))
+    doubt(root, &launch, &files)
+        .or_else(|| (!files.unread.is_empty()).then_some(HaproxyCfgUncertainty::Unread(files.unread)))
 }
 
-fn doubt(root: &Root, launch: &Launch, files: &Files) -> Option<Doubt> {
+fn doubt(
+    root: &FilesystemRoot,
+    launch: &HaproxyInvocation,
+    files: &HaproxyCfgFiles,
+) -> Option<HaproxyCfgUncertainty> {
     let mut closed = BTreeSet::from_iter(files.denied.iter().map(|file| closed_part(root, file)));
     match &launch.doubt {
         // Name all that is closed at once, so that one command mends it.
-        Some(Doubt::Closed(of_unit)) => closed.extend(of_unit.iter().cloned()),
+        Some(HaproxyCfgUncertainty::Closed(of_unit)) => closed.extend(of_unit.iter().cloned()),
         Some(doubt) => return Some(doubt.clone()),
-        None if files.is_too_large => return Some(Doubt::TooLarge),
+        None if files.is_too_large => return Some(HaproxyCfgUncertainty::TooLarge),
         None => {}
     }
-    (!closed.is_empty()).then(|| Doubt::Closed(Vec::from_iter(closed)))
+    (!closed.is_empty()).then(|| HaproxyCfgUncertainty::Closed(Vec::from_iter(closed)))
 }
 
 /// A missing file may have been deleted as late as its directory has changed.
-fn changed(root: &Root, path: &str) -> Option<SystemTime> {
+fn changed(root: &FilesystemRoot, path: &str) -> Option<SystemTime> {
     root.changed(path).or_else(|| root.changed(Path::new(path).parent()?.to_str()?))
 }
 
-fn launch_beside(root: &Root, socket: Option<&Path>) -> Launch {
+fn launch_beside(root: &FilesystemRoot, socket: Option<&Path>) -> HaproxyInvocation {
     let mut launches = launch::find_all(root).take(HAPROXYS_MAX);
     let found = launches.find(|launch| has_socket(root, &read_once(root, launch.clone()).config, socket));
     found.unwrap_or_else(|| launch::find(root))
 }
 
 /// Two paths may name one socket, as `/var/run` is a link to `/run`.
-fn has_socket(root: &Root, config: &Config, socket: Option<&Path>) -> bool {
+fn has_socket(root: &FilesystemRoot, config: &ParsedHaproxyCfg, socket: Option<&Path>) -> bool {
     let Some(socket) = socket.and_then(Path::to_str) else { return false };
     let inode = |path: &str| root.version(path.trim_start_matches('/'));
     config
@@ -139,7 +148,7 @@ fn has_socket(root: &Root, config: &Config, socket: Option<&Path>) -> bool {
 }
 
 /// Parses the files, unless they are unchanged. Callers wait for each other, so that a large file is parsed only once.
-fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
+fn read_once(root: &FilesystemRoot, launch: HaproxyInvocation) -> Arc<HaproxyCfgFiles> {
     let versions = versions(root, &launch);
     let mut recent = RECENT.lock();
     if let Some((.., files)) = recent.iter().find(|(known, of, _)| *known == launch && *of == versions) {
@@ -157,17 +166,21 @@ fn read_once(root: &Root, launch: Launch) -> Arc<Files> {
     files
 }
 
-fn versions(root: &Root, launch: &Launch) -> Vec<Option<Version>> {
+fn versions(root: &FilesystemRoot, launch: &HaproxyInvocation) -> Vec<Option<FileVersion>> {
     launch.files.iter().take(FILES_MAX).map(|file| root.version(file)).collect()
 }
 
-fn total_bytes(versions: &[Option<Version>]) -> u64 {
+fn total_bytes(versions: &[Option<FileVersion>]) -> u64 {
     versions.iter().flatten().map(|version| version.bytes).sum()
 }
 
 /// Parses large files always on the same thread, so that each result reuses the memory of the one before.
-fn parse_on_worker(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
-    static WORKER: LazyLock<Worker> = LazyLock::new(Worker::default);
+fn parse_on_worker(
+    root: &FilesystemRoot,
+    launch: &HaproxyInvocation,
+    versions: &[Option<FileVersion>],
+) -> HaproxyCfgFiles {
+    static WORKER: LazyLock<BackgroundWorker> = LazyLock::new(BackgroundWorker::default);
     if total_bytes(versions) >= LARGE_BYTES {
         let (root, launch, versions) = (root.clone(), launch.clone(), versions.to_vec());
         if let Some(files) = WORKER.run_blocking(move || parse(&root, &launch, &versions)) {
@@ -177,19 +190,23 @@ fn parse_on_worker(root: &Root, launch: &Launch, versions: &[Option<Version>]) -
     parse(root, launch, versions)
 }
 
-fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
+fn parse(
+    root: &FilesystemRoot,
+    launch: &HaproxyInvocation,
+    versions: &[Option<FileVersion>],
+) -> HaproxyCfgFiles {
     if total_bytes(versions) > BYTES_MAX || launch.files.len() > FILES_MAX {
-        let unread = launch.files.iter().map(|file| Root::shown(file)).collect();
-        return Files { unread, is_too_large: true, ..Files::default() };
+        let unread = launch.files.iter().map(|file| FilesystemRoot::shown(file)).collect();
+        return HaproxyCfgFiles { unread, is_too_large: true, ..HaproxyCfgFiles::default() };
     }
-    let mut parser = Parser::new(launch.variables.clone());
+    let mut parser = HaproxyCfgParser::new(launch.variables.clone());
     launch.master_sockets.iter().for_each(|address| parser.add_control_addresses(address));
-    let mut hasher = Hasher::new();
-    let mut files = Files::default();
+    let mut hasher = HaproxyCfgHasher::new();
+    let mut files = HaproxyCfgFiles::default();
     for file in &launch.files {
         let Err(error) = parse_file(&mut parser, &mut hasher, root, file) else { continue };
         parser.skip_file();
-        files.unread.push(Root::shown(file));
+        files.unread.push(FilesystemRoot::shown(file));
         match error.kind() {
             ErrorKind::NotFound => {}
             ErrorKind::PermissionDenied => files.denied.push(file.clone()),
@@ -198,11 +215,16 @@ fn parse(root: &Root, launch: &Launch, versions: &[Option<Version>]) -> Files {
     }
     let config = parser.finish();
     let digest = files.unread.is_empty().then(|| hasher.finish());
-    Files { check_intervals: config.check_intervals(), config, digest, ..files }
+    HaproxyCfgFiles { check_intervals: config.check_intervals(), config, digest, ..files }
 }
 
-fn parse_file(parser: &mut Parser, hasher: &mut Hasher, root: &Root, file: &str) -> io::Result<()> {
-    let shown = Root::shown(file);
+fn parse_file(
+    parser: &mut HaproxyCfgParser,
+    hasher: &mut HaproxyCfgHasher,
+    root: &FilesystemRoot,
+    file: &str,
+) -> io::Result<()> {
+    let shown = FilesystemRoot::shown(file);
     let mut reader = BufReader::new(root.open(file)?.take(BYTES_MAX));
     let mut bytes = Vec::new();
     let mut number = 0;
@@ -212,7 +234,7 @@ fn parse_file(parser: &mut Parser, hasher: &mut Hasher, root: &Root, file: &str)
         }
         number += 1;
         let text = decode(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes));
-        let line = Line::split(&text);
+        let line = CfgLine::split(&text);
         hasher.line(&line);
         parser.line(&shown, number, &line);
         bytes.clear();

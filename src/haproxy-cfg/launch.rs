@@ -2,43 +2,53 @@
 
 use std::path::Path;
 
-use crate::doubt::Doubt;
-use crate::unit::Unit;
-use crate::words::Variables;
-use vipd_config::root::Root;
+use crate::doubt::HaproxyCfgUncertainty;
+use crate::unit::HaproxySystemdUnit;
+use crate::words::EnvironmentVariables;
+use vipd_config::root::FilesystemRoot;
 
 /// The maximum number of processes to scan when looking for HAProxy.
 const PROCESSES_MAX: usize = 10_000;
 
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Launch {
+pub(crate) struct HaproxyInvocation {
     /// The files and directories that `-f` names. The paths have no leading slash.
     pub arguments: Vec<String>,
     /// The configuration files, in the order in which HAProxy reads them.
     pub files: Vec<String>,
     /// The addresses of the master process's sockets.
     pub master_sockets: Vec<String>,
-    pub variables: Variables,
+    pub variables: EnvironmentVariables,
     /// Why HAProxy may have other files or variables than these. They are then still the best source of advice.
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<HaproxyCfgUncertainty>,
 }
 
 /// Finds out how the running HAProxy was started. Falls back to reading haproxy.service if the process is not visible,
 /// as is the case when vipd runs under its systemd unit.
-pub(crate) fn find(root: &Root) -> Launch {
+pub(crate) fn find(root: &FilesystemRoot) -> HaproxyInvocation {
     find_all(root).next().unwrap_or_else(|| of_unit(root))
 }
 
-pub(crate) fn of_unit(root: &Root) -> Launch {
-    let Unit { command, variables, doubt } = Unit::read(root);
-    Launch::new(root, CommandLine::parse(command.iter().map(String::as_str)), variables, doubt)
+pub(crate) fn of_unit(root: &FilesystemRoot) -> HaproxyInvocation {
+    let HaproxySystemdUnit { command, variables, doubt } = HaproxySystemdUnit::read(root);
+    HaproxyInvocation::new(
+        root,
+        HaproxyCommandLine::parse(command.iter().map(String::as_str)),
+        variables,
+        doubt,
+    )
 }
 
-impl Launch {
-    fn new(root: &Root, command: CommandLine, variables: Variables, mut doubt: Option<Doubt>) -> Self {
-        let CommandLine { paths, master_sockets } = command;
+impl HaproxyInvocation {
+    fn new(
+        root: &FilesystemRoot,
+        command: HaproxyCommandLine,
+        variables: EnvironmentVariables,
+        mut doubt: Option<HaproxyCfgUncertainty>,
+    ) -> Self {
+        let HaproxyCommandLine { paths, master_sockets } = command;
         if paths.is_empty() || !paths.iter().all(|path| path.starts_with('/')) {
-            doubt.get_or_insert(Doubt::Guessed);
+            doubt.get_or_insert(HaproxyCfgUncertainty::Guessed);
         }
         let mut arguments = Vec::from_iter(paths.iter().map(|path| path.trim_start_matches('/').to_owned()));
         if arguments.is_empty() {
@@ -51,7 +61,7 @@ impl Launch {
 
 /// If `-f` names a directory, HAProxy reads the .cfg files in it that are not hidden, and no subdirectory (management guide, "-f"). A directory that
 /// vipd may not list stands for itself, so that it counts as unread.
-fn files_behind(root: &Root, argument: &str) -> Vec<String> {
+fn files_behind(root: &FilesystemRoot, argument: &str) -> Vec<String> {
     if !root.can_list(argument) {
         return vec![argument.to_owned()];
     }
@@ -62,7 +72,7 @@ fn files_behind(root: &Root, argument: &str) -> Vec<String> {
 
 /// Reads the command line and environment of the HAProxy processes in this network namespace. The newest comes first,
 /// because older ones are usually only draining their connections.
-pub(crate) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
+pub(crate) fn find_all(root: &FilesystemRoot) -> impl Iterator<Item = HaproxyInvocation> {
     let own = root.link("proc/self/ns/net");
     let processes = root.names("proc").into_iter().filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
     let haproxys = processes.take(PROCESSES_MAX).filter_map(|pid| {
@@ -70,7 +80,7 @@ pub(crate) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
         let program = line.split('\0').next()?.rsplit('/').next()?;
         let is_ours = program == "haproxy" && root.link(&format!("proc/{pid}/ns/net")) == own;
         let only_checks = line.split('\0').any(|word| word == "-c");
-        (is_ours && !only_checks).then(|| (CommandLine::parse(line.split_terminator('\0')), pid))
+        (is_ours && !only_checks).then(|| (HaproxyCommandLine::parse(line.split_terminator('\0')), pid))
     });
     let mut haproxys: Vec<_> = haproxys.filter(|(command, _)| !command.paths.is_empty()).collect();
     haproxys.sort_by_cached_key(|(_, pid)| start_time(root, pid));
@@ -81,12 +91,17 @@ pub(crate) fn find_all(root: &Root) -> impl Iterator<Item = Launch> {
         // A worker may be in its chroot, so its master has to be asked too.
         let mut family = haproxys.iter().filter(|(others, _)| others.paths == command.paths);
         let is_contained = family.any(|(_, pid)| sees_other_files(root, pid, &command.paths));
-        Launch::new(root, command, variables, is_contained.then_some(Doubt::Guessed))
+        HaproxyInvocation::new(
+            root,
+            command,
+            variables,
+            is_contained.then_some(HaproxyCfgUncertainty::Guessed),
+        )
     })
 }
 
 /// Returns true if `paths` lead the process to other files than vipd, as in a container. A process in a chroot does not tell.
-fn sees_other_files(root: &Root, pid: &str, paths: &[String]) -> bool {
+fn sees_other_files(root: &FilesystemRoot, pid: &str, paths: &[String]) -> bool {
     let differs = paths
         .iter()
         .map(|path| path.trim_start_matches('/'))
@@ -97,20 +112,20 @@ fn sees_other_files(root: &Root, pid: &str, paths: &[String]) -> bool {
 
 /// Returns the start time of the process, which is field 22 in proc_pid_stat(5). The first field after the command name
 /// is field 3.
-fn start_time(root: &Root, pid: &str) -> Option<u64> {
+fn start_time(root: &FilesystemRoot, pid: &str) -> Option<u64> {
     let stat = root.read(&format!("proc/{pid}/stat"))?;
     stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()
 }
 
 #[derive(Clone, Default)]
-struct CommandLine {
+struct HaproxyCommandLine {
     /// The files and directories behind `-f`, or after `--`.
     paths: Vec<String>,
     /// The addresses behind `-S`.
     master_sockets: Vec<String>,
 }
 
-impl CommandLine {
+impl HaproxyCommandLine {
     fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Self {
         let mut command = Self::default();
         while let Some(word) = words.next() {

@@ -27,10 +27,12 @@ mod tests;
 mod unit;
 mod words;
 
-pub use self::bind::Bind;
-pub use self::digest::Digest;
-pub use self::doubt::Doubt;
-pub use self::model::{Config, Frontend, Known, Mode, Proxy, Settings};
-pub use self::response::{Response, error_file_closes};
-pub use self::rules::{Fallback, Page};
-pub use self::server::Server;
+pub use self::bind::BindLine;
+pub use self::digest::HaproxyCfgDigest;
+pub use self::doubt::HaproxyCfgUncertainty;
+pub use self::model::{
+    FrontendSection, MaybeKnown, ParsedHaproxyCfg, ProxyMode, ProxySection, ProxySectionSettings,
+};
+pub use self::response::{HaproxyLocalResponse, error_file_closes};
+pub use self::rules::{BackendFallbackRule, FallbackTarget};
+pub use self::server::BackendServerOptions;

@@ -5,63 +5,63 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Bind, Fallback, Response, Server};
-use vipd_model::NameMap;
+use crate::{BackendFallbackRule, BackendServerOptions, BindLine, HaproxyLocalResponse};
+use vipd_model::BackendMap;
 
 /// Each section copies the pages of its `defaults`, so their number needs a limit. Real files have one or two.
 const PAGES_503_MAX: usize = 8;
 
 /// A value, or `None` if it depends on a `.if`, on an unknown variable, or on a file that was not read.
-pub type Known<T> = Option<T>;
+pub type MaybeKnown<T> = Option<T>;
 
 /// Returns the value that holds whichever of two branches HAProxy takes.
-pub(crate) fn either<T: Clone + PartialEq>(one: &Known<T>, other: &Known<T>) -> Known<T> {
+pub(crate) fn either<T: Clone + PartialEq>(one: &MaybeKnown<T>, other: &MaybeKnown<T>) -> MaybeKnown<T> {
     if one == other { one.clone() } else { None }
 }
 
-pub(crate) fn longer(one: Known<Duration>, other: Known<Duration>) -> Known<Duration> {
+pub(crate) fn longer(one: MaybeKnown<Duration>, other: MaybeKnown<Duration>) -> MaybeKnown<Duration> {
     Some(one?.max(other?))
 }
 
 #[derive(PartialEq, Debug, Default)]
-pub struct Config {
+pub struct ParsedHaproxyCfg {
     /// The `frontend` and `listen` sections that are not disabled.
-    pub frontends: Vec<Frontend>,
+    pub frontends: Vec<FrontendSection>,
     /// The `backend` and `listen` sections. A backend is unknown if two branches define it differently.
-    pub backends: NameMap<Known<Arc<Proxy>>>,
+    pub backends: BackendMap<MaybeKnown<Arc<ProxySection>>>,
     /// The `bind` lines of the `log-forward` sections.
-    pub(crate) log_binds: Vec<Bind>,
-    /// HAProxy may accept clients on more ports than [`Config::binds`] has, as with `bind fd@3`.
+    pub(crate) log_binds: Vec<BindLine>,
+    /// HAProxy may accept clients on more ports than [`ParsedHaproxyCfg::binds`] has, as with `bind fd@3`.
     pub has_unknown_binds: bool,
     /// The ports of the runtime sockets, of the master's socket and of the peers.
-    pub(crate) control_ports: Vec<Known<RangeInclusive<u16>>>,
+    pub(crate) control_ports: Vec<MaybeKnown<RangeInclusive<u16>>>,
     /// The paths of the runtime sockets.
     pub sockets: Vec<String>,
     /// The 503 page of each `http-errors` section that has one.
-    pub(crate) shared_pages: BTreeMap<String, Response>,
+    pub(crate) shared_pages: BTreeMap<String, HaproxyLocalResponse>,
     /// `max-spread-checks`, if it is certainly set.
     pub max_spread: Option<Duration>,
 }
 
 #[derive(PartialEq, Debug)]
-pub struct Frontend {
+pub struct FrontendSection {
     pub name: String,
-    pub binds: Vec<Bind>,
-    pub proxy: Arc<Proxy>,
+    pub binds: Vec<BindLine>,
+    pub proxy: Arc<ProxySection>,
 }
 
 /// The content of a section. Equal sections share one, because a generated file may have a hundred thousand.
 ///
 /// The settings are those that hold in every branch of a `.if`. The servers and the rules are those of all branches.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Proxy {
-    pub settings: Settings,
+pub struct ProxySection {
+    pub settings: ProxySectionSettings,
     /// Servers with the same options appear once.
-    pub servers: BTreeSet<Server>,
+    pub servers: BTreeSet<BackendServerOptions>,
     pub backup_names: BTreeSet<String>,
     /// The targets of `use_backend`.
     pub used_backends: BTreeSet<String>,
-    pub fallbacks: Vec<Fallback>,
+    pub fallbacks: Vec<BackendFallbackRule>,
     /// It has a page of statistics or health.
     pub shows_status: bool,
     /// It has servers, or answers requests by a rule.
@@ -69,14 +69,14 @@ pub struct Proxy {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Mode {
+pub enum ProxyMode {
     Tcp,
     Http,
     /// Such as `log` and `spop`.
     Other,
 }
 
-impl Mode {
+impl ProxyMode {
     pub fn parse(word: &str) -> Self {
         match word {
             "tcp" => Self::Tcp,
@@ -88,34 +88,34 @@ impl Mode {
 
 /// What a section inherits from its `defaults`, and may override. In the default value, everything is unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Settings {
-    pub is_enabled: Known<bool>,
-    pub mode: Known<Mode>,
-    pub has_keepalives: Known<bool>,
+pub struct ProxySectionSettings {
+    pub is_enabled: MaybeKnown<bool>,
+    pub mode: MaybeKnown<ProxyMode>,
+    pub has_keepalives: MaybeKnown<bool>,
     /// `None` stands for the kernel's time.
-    pub keepalive_idle: Known<Option<Duration>>,
+    pub keepalive_idle: MaybeKnown<Option<Duration>>,
     /// The checks go beyond a TCP handshake.
-    pub has_protocol_check: Known<bool>,
+    pub has_protocol_check: MaybeKnown<bool>,
     /// `option httpclose`, which closes a client's connection only in a frontend.
-    pub has_httpclose: Known<bool>,
+    pub has_httpclose: MaybeKnown<bool>,
     /// A rule sets `Connection: close` in every response.
-    pub closes_always: Known<bool>,
+    pub closes_always: MaybeKnown<bool>,
     /// A rule sets `Connection: close` in every response of a server.
-    pub closes_after_servers: Known<bool>,
+    pub closes_after_servers: MaybeKnown<bool>,
     /// The pages for the status 503. The last one that exists is in force.
-    pub(crate) pages_503: Known<Vec<Response>>,
+    pub(crate) pages_503: MaybeKnown<Vec<HaproxyLocalResponse>>,
     /// The response of the first rule that takes all requests.
-    pub response: Known<Option<Response>>,
-    pub rejects_without_servers: Known<bool>,
-    pub default_backend: Known<Option<String>>,
-    pub(crate) default_server: Server,
+    pub response: MaybeKnown<Option<HaproxyLocalResponse>>,
+    pub rejects_without_servers: MaybeKnown<bool>,
+    pub default_backend: MaybeKnown<Option<String>>,
+    pub(crate) default_server: BackendServerOptions,
 }
 
-impl Settings {
+impl ProxySectionSettings {
     pub(crate) fn built_in() -> Self {
         Self {
             is_enabled: Some(true),
-            mode: Some(Mode::Tcp),
+            mode: Some(ProxyMode::Tcp),
             has_keepalives: Some(false),
             keepalive_idle: Some(None),
             has_protocol_check: Some(false),
@@ -126,14 +126,16 @@ impl Settings {
             response: Some(None),
             rejects_without_servers: Some(false),
             default_backend: Some(None),
-            default_server: Server::built_in(),
+            default_server: BackendServerOptions::built_in(),
         }
     }
 
-    pub(crate) fn set_503_page(&mut self, page: Response) {
+    pub(crate) fn set_503_page(&mut self, page: HaproxyLocalResponse) {
         match (&page, &mut self.pages_503) {
-            (Response::Imported(_), Some(pages)) if pages.len() < PAGES_503_MAX => pages.push(page),
-            (Response::Imported(_), pages) => *pages = None,
+            (HaproxyLocalResponse::Imported(_), Some(pages)) if pages.len() < PAGES_503_MAX => {
+                pages.push(page)
+            }
+            (HaproxyLocalResponse::Imported(_), pages) => *pages = None,
             (_, pages) => *pages = Some(vec![page]),
         }
     }
@@ -157,27 +159,27 @@ impl Settings {
     }
 }
 
-impl Config {
-    pub fn backend(&self, name: &str) -> Known<&Proxy> {
+impl ParsedHaproxyCfg {
+    pub fn backend(&self, name: &str) -> MaybeKnown<&ProxySection> {
         self.backends.get(name)?.as_deref()
     }
 
     /// Returns the page that a section has for the status 503, be it its own or that of its `defaults`.
-    pub fn page_503<'a>(&'a self, section: &'a Proxy) -> Known<Option<&'a Response>> {
+    pub fn page_503<'a>(&'a self, section: &'a ProxySection) -> MaybeKnown<Option<&'a HaproxyLocalResponse>> {
         Some(section.settings.pages_503.as_ref()?.iter().rev().find_map(|page| match page {
-            Response::Imported(name) => self.shared_pages.get(name),
+            HaproxyLocalResponse::Imported(name) => self.shared_pages.get(name),
             page => Some(page),
         }))
     }
 
     /// The addresses on which HAProxy accepts clients.
-    pub fn binds(&self) -> impl Iterator<Item = &Bind> {
+    pub fn binds(&self) -> impl Iterator<Item = &BindLine> {
         self.frontends.iter().flat_map(|frontend| &frontend.binds).chain(&self.log_binds)
     }
 
     /// The addresses on which HAProxy has to serve the VIP's clients. A `log-forward` section is often meant for the host alone, so
     /// it counts only with one of the `declared` ports.
-    pub fn service_binds(&self, declared: &BTreeSet<u16>) -> impl Iterator<Item = &Bind> {
+    pub fn service_binds(&self, declared: &BTreeSet<u16>) -> impl Iterator<Item = &BindLine> {
         let log_binds = self.log_binds.iter().filter(|bind| declared.iter().any(|port| bind.has_port(*port)));
         self.frontends.iter().flat_map(|frontend| &frontend.binds).chain(log_binds)
     }
@@ -189,11 +191,11 @@ impl Config {
     }
 
     /// The frontends that do more than show statistics or health.
-    pub fn services(&self) -> impl Iterator<Item = &Frontend> {
+    pub fn services(&self) -> impl Iterator<Item = &FrontendSection> {
         self.frontends.iter().filter(|frontend| self.only_shows_status(&frontend.proxy) != Some(true))
     }
 
-    fn only_shows_status(&self, frontend: &Proxy) -> Known<bool> {
+    fn only_shows_status(&self, frontend: &ProxySection) -> MaybeKnown<bool> {
         let mut involved = vec![frontend];
         // A name that is computed for each request matches no backend, so the result is unknown.
         for name in frontend.settings.default_backend.as_ref()?.iter().chain(&frontend.used_backends) {

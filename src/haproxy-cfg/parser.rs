@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use crate::address::Address;
-use crate::bind::Binds;
+use crate::address::HaproxyAddress;
+use crate::bind::SectionBinds;
 use crate::model::either;
-use crate::section::{Kind, Place, Section};
-use crate::words::{self, Line, Variables};
-use crate::{Config, Frontend, Known, Proxy, Response, Settings};
-use vipd_model::NameMapBuilder;
+use crate::section::{CfgLineLocation, CfgSection, CfgSectionKind};
+use crate::words::{self, CfgLine, EnvironmentVariables};
+use crate::{
+    FrontendSection, HaproxyLocalResponse, MaybeKnown, ParsedHaproxyCfg, ProxySection, ProxySectionSettings,
+};
+use vipd_model::BackendMapBuilder;
 
 /// The sections that have no clients, in all versions from 2.4 on. A test compares them with the newest HAProxy's.
 #[rustfmt::skip]
@@ -19,56 +21,57 @@ const OTHER_SECTIONS: [&str; 18] = [
 ];
 
 #[derive(Default)]
-pub(crate) struct Parser {
-    config: Config,
-    backends: NameMapBuilder<Known<Arc<Proxy>>>,
-    variables: Variables,
-    section: Section,
+pub(crate) struct HaproxyCfgParser {
+    config: ParsedHaproxyCfg,
+    backends: BackendMapBuilder<MaybeKnown<Arc<ProxySection>>>,
+    variables: EnvironmentVariables,
+    section: CfgSection,
     /// How many `.if` blocks enclose the line.
     depth: usize,
     /// Those of the blocks that have begun inside the current section.
-    blocks: Vec<Block>,
+    blocks: Vec<ConditionalBlock>,
     /// The branch with the current section's header has ended, so the next line may belong to another section.
     is_section_in_doubt: bool,
     has_stray_line: bool,
-    latest_defaults: Settings,
-    named_defaults: BTreeMap<String, Settings>,
-    proxies: HashSet<Arc<Proxy>>,
+    latest_defaults: ProxySectionSettings,
+    named_defaults: BTreeMap<String, ProxySectionSettings>,
+    proxies: HashSet<Arc<ProxySection>>,
 }
 
 /// A `.if` block, with the settings of the current section.
-struct Block {
-    before: Settings,
+struct ConditionalBlock {
+    before: ProxySectionSettings,
     /// What holds after each of the branches that have ended.
-    after: Option<Settings>,
+    after: Option<ProxySectionSettings>,
     has_else: bool,
 }
 
-impl Block {
-    fn end_branch(&mut self, settings: &Settings) -> &Settings {
+impl ConditionalBlock {
+    fn end_branch(&mut self, settings: &ProxySectionSettings) -> &ProxySectionSettings {
         self.after.insert(settings.either(self.after.as_ref().unwrap_or(settings)))
     }
 }
 
-impl Config {
+impl ParsedHaproxyCfg {
     /// Parses the text of a single file, for an HAProxy without variables.
     pub fn parse(file: &str, text: &str) -> Self {
-        let mut parser = Parser::new(Variables::new());
+        let mut parser = HaproxyCfgParser::new(EnvironmentVariables::new());
         for (number, line) in (1..).zip(text.lines()) {
-            parser.line(file, number, &Line::split(line));
+            parser.line(file, number, &CfgLine::split(line));
         }
         parser.finish()
     }
 }
 
-impl Parser {
-    pub(crate) fn new(variables: Variables) -> Self {
-        let mut parser = Self { variables, latest_defaults: Settings::built_in(), ..Self::default() };
-        parser.section.proxy.settings = Settings::built_in();
+impl HaproxyCfgParser {
+    pub(crate) fn new(variables: EnvironmentVariables) -> Self {
+        let mut parser =
+            Self { variables, latest_defaults: ProxySectionSettings::built_in(), ..Self::default() };
+        parser.section.proxy.settings = ProxySectionSettings::built_in();
         parser
     }
 
-    pub(crate) fn line(&mut self, file: &str, number: usize, line: &Line<'_>) {
+    pub(crate) fn line(&mut self, file: &str, number: usize, line: &CfgLine<'_>) {
         if line.is_plain {
             self.apply(file, number, &line.written);
         } else {
@@ -82,7 +85,7 @@ impl Parser {
             [] | [".diag" | ".notice" | ".warning" | ".alert", ..] => {}
             [".if", ..] => {
                 self.depth += 1;
-                self.blocks.push(Block {
+                self.blocks.push(ConditionalBlock {
                     before: self.section.proxy.settings.clone(),
                     after: None,
                     has_else: false,
@@ -90,35 +93,38 @@ impl Parser {
             }
             [word @ (".elif" | ".else"), ..] => self.next_branch(*word == ".else"),
             [".endif", ..] => self.end_block(),
-            ["defaults", arguments @ ..] => self.begin(Kind::Defaults, arguments),
-            ["frontend", arguments @ ..] => self.begin(Kind::Frontend, arguments),
-            ["backend", arguments @ ..] => self.begin(Kind::Backend, arguments),
-            ["listen", arguments @ ..] => self.begin(Kind::Listen, arguments),
-            ["log-forward", ..] => self.begin(Kind::LogForward, &[]),
-            [word, arguments @ ..] if OTHER_SECTIONS.contains(word) => self.begin(Kind::Other, arguments),
-            _ if self.section.kind == Kind::Other => self.other_line(words),
+            ["defaults", arguments @ ..] => self.begin(CfgSectionKind::Defaults, arguments),
+            ["frontend", arguments @ ..] => self.begin(CfgSectionKind::Frontend, arguments),
+            ["backend", arguments @ ..] => self.begin(CfgSectionKind::Backend, arguments),
+            ["listen", arguments @ ..] => self.begin(CfgSectionKind::Listen, arguments),
+            ["log-forward", ..] => self.begin(CfgSectionKind::LogForward, &[]),
+            [word, arguments @ ..] if OTHER_SECTIONS.contains(word) => {
+                self.begin(CfgSectionKind::Other, arguments)
+            }
+            _ if self.section.kind == CfgSectionKind::Other => self.other_line(words),
             _ => {
                 // The line may belong to another proxy. `log-forward` has few keywords in common with a proxy.
-                self.has_stray_line |= self.is_section_in_doubt && self.section.kind != Kind::LogForward;
+                self.has_stray_line |=
+                    self.is_section_in_doubt && self.section.kind != CfgSectionKind::LogForward;
                 let is_conditional = self.depth > 0 || self.is_section_in_doubt;
-                self.section.line(words, Place { file, number, is_conditional });
+                self.section.line(words, CfgLineLocation { file, number, is_conditional });
             }
         }
     }
 
     /// The file may have had a `defaults` section.
     pub(crate) fn skip_file(&mut self) {
-        self.begin(Kind::Other, &[]);
-        self.latest_defaults = Settings::default();
+        self.begin(CfgSectionKind::Other, &[]);
+        self.latest_defaults = ProxySectionSettings::default();
     }
 
-    pub(crate) fn finish(mut self) -> Config {
+    pub(crate) fn finish(mut self) -> ParsedHaproxyCfg {
         self.end_section();
         self.config.backends = self.backends.finish(either);
         if self.has_stray_line {
             self.config.backends = self.config.backends.filter_map(|_, _| Some(None));
             for frontend in &mut self.config.frontends {
-                Arc::make_mut(&mut frontend.proxy).settings = Settings::default();
+                Arc::make_mut(&mut frontend.proxy).settings = ProxySectionSettings::default();
             }
         }
         self.config
@@ -127,10 +133,10 @@ impl Parser {
     /// Notes the `addresses` on which HAProxy may listen for its operators or its peers.
     pub(crate) fn add_control_addresses(&mut self, addresses: &str) {
         for address in addresses.split(',') {
-            match Address::parse(address) {
-                Address::Tcp { ports, .. } => self.config.control_ports.push(ports),
-                Address::Unknown => self.config.control_ports.push(None),
-                Address::NotTcp => {}
+            match HaproxyAddress::parse(address) {
+                HaproxyAddress::Tcp { ports, .. } => self.config.control_ports.push(ports),
+                HaproxyAddress::Unknown => self.config.control_ports.push(None),
+                HaproxyAddress::NotTcp => {}
             }
         }
     }
@@ -155,7 +161,7 @@ impl Parser {
             // HAProxy listens on the address of the `peer` that has its own name, which the files need not tell.
             ["bind", addresses, ..] | ["peer", _, addresses, ..] => self.add_control_addresses(addresses),
             ["errorfile", ..] => {
-                let page = Response::of_503_line(words);
+                let page = HaproxyLocalResponse::of_503_line(words);
                 self.config.shared_pages.extend(page.map(|page| (self.section.name.clone(), page)));
             }
             _ => {}
@@ -181,67 +187,71 @@ impl Parser {
         self.section.proxy.settings = if block.has_else { after } else { after.either(&block.before) };
     }
 
-    fn begin(&mut self, kind: Kind, arguments: &[&str]) {
+    fn begin(&mut self, kind: CfgSectionKind, arguments: &[&str]) {
         self.end_section();
         let settings = match arguments {
             [.., "from", parent] => self.named_defaults.get(*parent).cloned().unwrap_or_default(),
-            _ if kind == Kind::Defaults => Settings::built_in(),
+            _ if kind == CfgSectionKind::Defaults => ProxySectionSettings::built_in(),
             _ => self.latest_defaults.clone(),
         };
         self.is_section_in_doubt = false;
-        self.section = Section {
+        self.section = CfgSection {
             kind,
             name: arguments.first().copied().unwrap_or_default().to_owned(),
-            proxy: Proxy { settings, ..Proxy::default() },
+            proxy: ProxySection { settings, ..ProxySection::default() },
             is_conditional: self.depth > 0,
-            ..Section::default()
+            ..CfgSection::default()
         };
     }
 
     fn end_section(&mut self) {
-        let Section { kind, name, mut proxy, binds, is_conditional, .. } = std::mem::take(&mut self.section);
+        let CfgSection { kind, name, mut proxy, binds, is_conditional, .. } =
+            std::mem::take(&mut self.section);
         // The section ends inside these blocks, so HAProxy may not have taken the branch that leads here.
         for block in self.blocks.drain(..) {
             proxy.settings =
                 proxy.settings.either(&block.before).either(block.after.as_ref().unwrap_or(&block.before));
         }
         match kind {
-            Kind::Defaults => self.add_defaults(name, proxy.settings, is_conditional),
-            Kind::Frontend | Kind::Backend | Kind::Listen => self.add_proxy(kind, name, proxy, binds),
-            Kind::LogForward => {
+            CfgSectionKind::Defaults => self.add_defaults(name, proxy.settings, is_conditional),
+            CfgSectionKind::Frontend | CfgSectionKind::Backend | CfgSectionKind::Listen => {
+                self.add_proxy(kind, name, proxy, binds)
+            }
+            CfgSectionKind::LogForward => {
                 self.config.has_unknown_binds |= binds.has_unknown;
                 self.config.log_binds.extend(binds.tcp);
             }
-            Kind::Other => {}
+            CfgSectionKind::Other => {}
         }
     }
 
-    fn add_proxy(&mut self, kind: Kind, name: String, proxy: Proxy, binds: Binds) {
+    fn add_proxy(&mut self, kind: CfgSectionKind, name: String, proxy: ProxySection, binds: SectionBinds) {
         let proxy = self.shared(proxy);
-        if kind != Kind::Frontend {
+        if kind != CfgSectionKind::Frontend {
             self.backends.push(&name, Some(Arc::clone(&proxy)));
         }
         let is_enabled = proxy.settings.is_enabled;
-        if kind == Kind::Backend || is_enabled == Some(false) {
+        if kind == CfgSectionKind::Backend || is_enabled == Some(false) {
             return;
         }
         self.config.has_unknown_binds |= binds.has_unknown;
         let mut binds = binds.tcp;
         if !binds.is_empty() {
             binds.iter_mut().for_each(|bind| bind.is_conditional |= is_enabled.is_none());
-            self.config.frontends.push(Frontend { name, binds, proxy });
+            self.config.frontends.push(FrontendSection { name, binds, proxy });
         }
     }
 
-    fn add_defaults(&mut self, name: String, settings: Settings, is_conditional: bool) {
-        let replacing =
-            |earlier: &Settings| if is_conditional { earlier.either(&settings) } else { settings.clone() };
+    fn add_defaults(&mut self, name: String, settings: ProxySectionSettings, is_conditional: bool) {
+        let replacing = |earlier: &ProxySectionSettings| {
+            if is_conditional { earlier.either(&settings) } else { settings.clone() }
+        };
         self.latest_defaults = replacing(&self.latest_defaults);
         let named = replacing(self.named_defaults.get(&name).unwrap_or(&settings));
         self.named_defaults.insert(name, named);
     }
 
-    fn shared(&mut self, proxy: Proxy) -> Arc<Proxy> {
+    fn shared(&mut self, proxy: ProxySection) -> Arc<ProxySection> {
         if let Some(equal) = self.proxies.get(&proxy) {
             return Arc::clone(equal);
         }

@@ -2,7 +2,7 @@
 
 /// A response without a server.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Response {
+pub enum HaproxyLocalResponse {
     Closes,
     /// It keeps the connection, or has a form that vipd does not understand.
     MayKeep,
@@ -15,7 +15,7 @@ pub enum Response {
 /// The actions of `http-request` that respond to the client.
 const RESPONDING_ACTIONS: [&str; 6] = ["auth", "deny", "redirect", "return", "tarpit", "use-service"];
 
-impl Response {
+impl HaproxyLocalResponse {
     /// Returns `None` if the request goes on after the `http-request` rule.
     pub(crate) fn of_rule(rule: &[&str]) -> Option<Self> {
         match rule {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::Response;
+use crate::HaproxyLocalResponse;
 
 /// A rule that answers the clients of `backend` while that has no server.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Fallback {
+pub struct BackendFallbackRule {
     pub backend: String,
-    pub page: Page,
+    pub target: FallbackTarget,
     /// The rule has no other condition, so none of these clients gets the 503 page.
     pub takes_all: bool,
     /// `FILE:LINE`
@@ -16,23 +16,23 @@ pub struct Fallback {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Page {
+pub enum FallbackTarget {
     /// The rule has the response itself.
-    Own(Response),
+    Own(HaproxyLocalResponse),
     Backend(String),
     DefaultBackend,
 }
 
 /// What an ACL tests.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Test {
+pub(crate) enum AclTest {
     /// Whether a backend's servers are up, by `nbsrv` or `srv_is_up`.
     Servers { backend: String, holds_for_none: bool },
     /// One exact path, as for a page of health.
     Path,
 }
 
-impl Test {
+impl AclTest {
     /// Returns `None` for any other test. `section` is the backend of a test that names none.
     pub(crate) fn parse(words: &[&str], section: &str) -> Option<Self> {
         let (fetch, patterns) = words.split_first()?;
@@ -59,7 +59,7 @@ impl Test {
 
 /// What the condition of a rule says about servers.
 #[derive(Default)]
-pub(crate) struct Condition {
+pub(crate) struct AclCondition {
     /// Each backend whose servers it tests, and whether that test holds while the backend has none. Empty for a rule that is limited
     /// to one path.
     pub backends: Vec<(String, bool)>,
@@ -67,8 +67,8 @@ pub(crate) struct Condition {
     pub tests: usize,
 }
 
-impl Condition {
-    pub(crate) fn parse(rule: &[&str], section: &str, acls: &BTreeMap<String, Test>) -> Self {
+impl AclCondition {
+    pub(crate) fn parse(rule: &[&str], section: &str, acls: &BTreeMap<String, AclTest>) -> Self {
         let mut condition = Self::default();
         let mut words = rule.iter().copied();
         let Some(keyword) = words.find(|word| ["if", "unless"].contains(word)) else { return condition };
@@ -77,17 +77,19 @@ impl Condition {
             is_negated ^= word.starts_with('!');
             let test = match word.trim_start_matches('!') {
                 "" => continue,
-                "{" => Test::parse(&Vec::from_iter(words.by_ref().take_while(|word| *word != "}")), section),
+                "{" => {
+                    AclTest::parse(&Vec::from_iter(words.by_ref().take_while(|word| *word != "}")), section)
+                }
                 name => acls.get(name).cloned(),
             };
             condition.tests += 1;
             let is_inverse = std::mem::take(&mut is_negated) != (keyword == "unless");
             match test {
-                Some(Test::Servers { backend, holds_for_none }) => {
+                Some(AclTest::Servers { backend, holds_for_none }) => {
                     condition.backends.push((backend, holds_for_none != is_inverse));
                 }
-                Some(Test::Path) if !is_inverse => return Self { backends: Vec::new(), ..condition },
-                Some(Test::Path) | None => {}
+                Some(AclTest::Path) if !is_inverse => return Self { backends: Vec::new(), ..condition },
+                Some(AclTest::Path) | None => {}
             }
         }
         condition

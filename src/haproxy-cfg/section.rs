@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::address::is_not_tcp;
-use crate::bind::Binds;
-use crate::response::{Response, is_close};
-use crate::rules::{Condition, Fallback, Page, Test};
+use crate::bind::SectionBinds;
+use crate::response::{HaproxyLocalResponse, is_close};
+use crate::rules::{AclCondition, AclTest, BackendFallbackRule, FallbackTarget};
 use crate::words::{known, time};
-use crate::{Mode, Proxy};
+use crate::{ProxyMode, ProxySection};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Kind {
+pub(crate) enum CfgSectionKind {
     Defaults,
     #[default]
     Frontend,
@@ -22,37 +22,37 @@ pub(crate) enum Kind {
 }
 
 #[derive(Default)]
-pub(crate) struct Section {
-    pub kind: Kind,
+pub(crate) struct CfgSection {
+    pub kind: CfgSectionKind,
     pub name: String,
-    pub proxy: Proxy,
-    pub binds: Binds,
+    pub proxy: ProxySection,
+    pub binds: SectionBinds,
     /// Its header is inside a `.if`.
     pub is_conditional: bool,
-    pub acls: BTreeMap<String, Test>,
+    pub acls: BTreeMap<String, AclTest>,
 }
 
 /// Where a line stands.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct CfgLineLocation<'a> {
     pub file: &'a str,
     pub number: usize,
     pub is_conditional: bool,
 }
 
-impl Place<'_> {
+impl CfgLineLocation<'_> {
     fn shown(self) -> String {
         format!("{}:{}", self.file, self.number)
     }
 }
 
-impl Section {
-    pub(crate) fn line(&mut self, words: &[&str], place: Place<'_>) {
+impl CfgSection {
+    pub(crate) fn line(&mut self, words: &[&str], place: CfgLineLocation<'_>) {
         let settings = &mut self.proxy.settings;
         match words {
             [word @ ("enabled" | "disabled")] => settings.is_enabled = Some(*word == "enabled"),
             ["mode", "health"] | ["stats" | "monitor-uri", ..] => self.proxy.shows_status = true,
-            ["mode", mode] => settings.mode = known(mode).map(Mode::parse),
+            ["mode", mode] => settings.mode = known(mode).map(ProxyMode::parse),
             ["option", name, ..] => self.option(name, Some(true)),
             ["no", "option", name, ..] => self.option(name, Some(false)),
             ["default", "option", name, ..] => self.option(name, None),
@@ -76,14 +76,14 @@ impl Section {
                 self.binds.add(&place.shown(), addresses, options, place.is_conditional);
             }
             ["acl", name, test @ ..] => {
-                self.acls.extend(Test::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));
+                self.acls.extend(AclTest::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));
             }
             ["use_backend", name, condition @ ..] => self.use_backend(name, condition, place),
             ["http-request", rule @ ..] => self.request_rule(rule, place),
             ["redirect", ..] => self.request_rule(words, place),
             ["dispatch", ..] => self.proxy.serves = true,
             _ => {
-                if let Some(page) = Response::of_503_line(words) {
+                if let Some(page) = HaproxyLocalResponse::of_503_line(words) {
                     settings.set_503_page(page);
                 }
             }
@@ -119,27 +119,27 @@ impl Section {
         self.proxy.serves = true;
     }
 
-    fn use_backend(&mut self, name: &str, condition: &[&str], place: Place<'_>) {
+    fn use_backend(&mut self, name: &str, condition: &[&str], place: CfgLineLocation<'_>) {
         self.proxy.used_backends.insert(name.to_owned());
-        let Condition { backends, tests } = Condition::parse(condition, &self.name, &self.acls);
+        let AclCondition { backends, tests } = AclCondition::parse(condition, &self.name, &self.acls);
         for (backend, applies) in backends {
             let page = match (applies, backend == name) {
-                (true, false) => Page::Backend(name.to_owned()),
-                (false, true) => Page::DefaultBackend,
+                (true, false) => FallbackTarget::Backend(name.to_owned()),
+                (false, true) => FallbackTarget::DefaultBackend,
                 _ => continue,
             };
-            self.proxy.fallbacks.push(Fallback {
+            self.proxy.fallbacks.push(BackendFallbackRule {
                 backend,
-                page,
+                target: page,
                 takes_all: tests == 1,
                 place: place.shown(),
             });
         }
     }
 
-    fn request_rule(&mut self, rule: &[&str], place: Place<'_>) {
-        let Some(response) = Response::of_rule(rule) else { return };
-        let Condition { backends, tests } = Condition::parse(rule, &self.name, &self.acls);
+    fn request_rule(&mut self, rule: &[&str], place: CfgLineLocation<'_>) {
+        let Some(response) = HaproxyLocalResponse::of_rule(rule) else { return };
+        let AclCondition { backends, tests } = AclCondition::parse(rule, &self.name, &self.acls);
         match rule {
             ["use-service", "prometheus-exporter", ..] => self.proxy.shows_status = true,
             ["redirect" | "return" | "use-service", ..] => self.proxy.serves = true,
@@ -154,10 +154,10 @@ impl Section {
             first.get_or_insert_with(|| response.clone());
         }
         for (backend, _) in backends.into_iter().filter(|(_, applies)| *applies) {
-            let page = Page::Own(response.clone());
-            self.proxy.fallbacks.push(Fallback {
+            let page = FallbackTarget::Own(response.clone());
+            self.proxy.fallbacks.push(BackendFallbackRule {
                 backend,
-                page,
+                target: page,
                 takes_all: tests == 1,
                 place: place.shown(),
             });

@@ -2,33 +2,33 @@
 
 use std::time::Duration;
 
-use crate::model::{Known, either, longer};
+use crate::model::{MaybeKnown, either, longer};
 use crate::words::{is_list, known, millis};
 
 /// A server's options. In the default value, everything is unknown.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Server {
-    pub is_checked: Known<bool>,
-    pub has_agent: Known<bool>,
-    pub is_backup: Known<bool>,
-    pub observes: Known<bool>,
-    pub shuts_sessions_down: Known<bool>,
+pub struct BackendServerOptions {
+    pub is_checked: MaybeKnown<bool>,
+    pub has_agent: MaybeKnown<bool>,
+    pub is_backup: MaybeKnown<bool>,
+    pub observes: MaybeKnown<bool>,
+    pub shuts_sessions_down: MaybeKnown<bool>,
     /// A `healthcheck` section describes its check (HAProxy 3.4).
-    pub has_own_check: Known<bool>,
+    pub has_own_check: MaybeKnown<bool>,
     /// If the branches of a `.if` differ, this and `agent_inter` are the longest, because vipd only waits for them.
-    pub inter: Known<Duration>,
+    pub inter: MaybeKnown<Duration>,
     /// These two are `None` unless they differ from `inter`.
-    pub fastinter: Known<Option<Duration>>,
-    pub downinter: Known<Option<Duration>>,
-    pub agent_inter: Known<Duration>,
-    pub fall: Known<u32>,
+    pub fastinter: MaybeKnown<Option<Duration>>,
+    pub downinter: MaybeKnown<Option<Duration>>,
+    pub agent_inter: MaybeKnown<Duration>,
+    pub fall: MaybeKnown<u32>,
     /// `tcp-ut`: how long the kernel keeps a connection whose data the server does not acknowledge.
-    pub user_timeout: Known<Option<Duration>>,
+    pub user_timeout: MaybeKnown<Option<Duration>>,
     /// The server whose state this one follows, as `BACKEND/SERVER`, or as `SERVER` in the same backend.
-    pub(crate) track: Known<Option<String>>,
+    pub(crate) track: MaybeKnown<Option<String>>,
 }
 
-impl Server {
+impl BackendServerOptions {
     pub(crate) fn built_in() -> Self {
         Self {
             is_checked: Some(false),
@@ -96,7 +96,7 @@ impl Server {
     }
 
     /// Returns the backend and the name of the server that this one tracks. `backend` is this server's own.
-    pub fn tracked<'a>(&'a self, backend: &'a str) -> Known<Option<(&'a str, &'a str)>> {
+    pub fn tracked<'a>(&'a self, backend: &'a str) -> MaybeKnown<Option<(&'a str, &'a str)>> {
         let name = self.track.as_ref()?.as_deref();
         Some(name.map(|name| name.split_once('/').unwrap_or((backend, name))))
     }

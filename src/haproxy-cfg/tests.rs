@@ -3,11 +3,11 @@
 mod intervals;
 mod random;
 
-use crate::Config;
+use crate::ParsedHaproxyCfg;
 
 /// A semicolon in `text` ends a line.
-fn parse(text: &str) -> Config {
-    Config::parse("haproxy.cfg", &text.replace(';', "\n"))
+fn parse(text: &str) -> ParsedHaproxyCfg {
+    ParsedHaproxyCfg::parse("haproxy.cfg", &text.replace(';', "\n"))
 }
 
 #[test]
@@ -61,10 +61,10 @@ fn a_port_is_haproxys_in_every_kind_of_line() {
 
 #[test]
 fn an_unread_file_may_have_had_defaults() {
-    let mut parser = crate::parser::Parser::new([].into());
+    let mut parser = crate::parser::HaproxyCfgParser::new([].into());
     parser.skip_file();
     for line in ["backend a", "server a a:1 check", "defaults", "backend b", "server b b:1 check"] {
-        parser.line("second.cfg", 1, &crate::words::Line::split(line));
+        parser.line("second.cfg", 1, &crate::words::CfgLine::split(line));
     }
     assert_eq!(Vec::from_iter(parser.finish().check_intervals().failure.keys()), ["b"]);
 }

@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use crate::doubt::{Doubt, closed_part};
-use crate::words::Variables;
+use crate::doubt::{HaproxyCfgUncertainty, closed_part};
+use crate::words::EnvironmentVariables;
 use vipd_config::file;
-use vipd_config::root::Root;
+use vipd_config::root::FilesystemRoot;
 
 const NAME: &str = "haproxy.service";
 
@@ -29,17 +29,17 @@ const PREPARATION_MAX: Duration = Duration::from_secs(5);
 /// Where the packages keep HAProxy's variables. They are read if the unit does not tell.
 const USUAL_VARIABLE_FILES: [&str; 2] = ["etc/default/haproxy", "etc/sysconfig/haproxy"];
 
-pub(crate) struct Unit {
+pub(crate) struct HaproxySystemdUnit {
     /// The words of `ExecStart`, with the values of their variables.
     pub command: Vec<String>,
-    pub variables: Variables,
-    pub doubt: Option<Doubt>,
+    pub variables: EnvironmentVariables,
+    pub doubt: Option<HaproxyCfgUncertainty>,
 }
 
-impl Unit {
-    pub(crate) fn read(root: &Root) -> Self {
+impl HaproxySystemdUnit {
+    pub(crate) fn read(root: &FilesystemRoot) -> Self {
         let path = DIRECTORIES.iter().map(|dir| format!("{dir}/{NAME}")).find(|file| root.exists(file));
-        let mut sources = Sources { root, closed: Vec::new(), unread: Vec::new(), newest: None };
+        let mut sources = UnitFileReader { root, closed: Vec::new(), unread: Vec::new(), newest: None };
         let text = sources.unit(path.as_deref());
         let is_text_complete = sources.closed.is_empty();
         let command = values(&text, "ExecStart").pop().unwrap_or_default();
@@ -48,7 +48,7 @@ impl Unit {
         if !is_haproxy {
             variable_files.splice(..0, USUAL_VARIABLE_FILES);
         }
-        let mut variables = Variables::new();
+        let mut variables = EnvironmentVariables::new();
         for line in values(&text, "Environment") {
             // The assignments are either quoted (`"A=b c" "D=e"`) or unquoted (`A=b D=e`).
             let is_quoted = line.contains('"');
@@ -69,27 +69,30 @@ impl Unit {
         }
         // A container's engine may be given `-f` too, with a path that is not this host's.
         let is_known = is_haproxy && !has_other_files(&text, &command);
-        let doubt =
-            if is_text_complete && !is_known { Some(Doubt::Guessed) } else { sources.doubt(path.as_deref()) };
+        let doubt = if is_text_complete && !is_known {
+            Some(HaproxyCfgUncertainty::Guessed)
+        } else {
+            sources.doubt(path.as_deref())
+        };
         Self { command, variables, doubt }
     }
 }
 
 /// Reads the files that make up the unit, and notes what speaks against the result.
-struct Sources<'a> {
-    root: &'a Root,
+struct UnitFileReader<'a> {
+    root: &'a FilesystemRoot,
     closed: Vec<String>,
     unread: Vec<String>,
     /// The most recently written file among those that set arguments or variables.
     newest: Option<(SystemTime, String)>,
 }
 
-impl Sources<'_> {
+impl UnitFileReader<'_> {
     /// Returns the text of the unit, followed by its drop-ins.
     fn unit(&mut self, path: Option<&str>) -> String {
         let directories = DIRECTORIES.map(|dir| format!("{dir}/{NAME}.d"));
         let closed = directories.iter().filter(|dir| self.root.exists(dir) && !self.root.can_list(dir));
-        self.closed.extend(closed.map(|dir| Root::shown(dir)));
+        self.closed.extend(closed.map(|dir| FilesystemRoot::shown(dir)));
         let mut unit = String::new();
         for file in path.map(str::to_owned).into_iter().chain(self.root.merged(&directories, ".conf")) {
             let Some((text, written)) = self.read(&file) else { continue };
@@ -107,7 +110,7 @@ impl Sources<'_> {
     /// The file is in force if it was written within `preparation` after the unit's start.
     fn variables(&mut self, path: &str, preparation: Duration) -> String {
         if path.contains(['*', '?', '[', '%']) {
-            self.unread.push(Root::shown(path));
+            self.unread.push(FilesystemRoot::shown(path));
         }
         let Some((text, written)) = self.read(path) else { return String::new() };
         // A file in /run is usually written by the unit itself, just after its start.
@@ -124,22 +127,22 @@ impl Sources<'_> {
             Err(error) => match error.kind() {
                 ErrorKind::NotFound => {}
                 ErrorKind::PermissionDenied => self.closed.push(closed_part(self.root, path)),
-                _ => self.unread.push(Root::shown(path)),
+                _ => self.unread.push(FilesystemRoot::shown(path)),
             },
         }
         None
     }
 
     fn note_change(&mut self, path: &str, written: SystemTime) {
-        self.newest = self.newest.take().max(Some((written, Root::shown(path))));
+        self.newest = self.newest.take().max(Some((written, FilesystemRoot::shown(path))));
     }
 
-    fn doubt(self, unit: Option<&str>) -> Option<Doubt> {
+    fn doubt(self, unit: Option<&str>) -> Option<HaproxyCfgUncertainty> {
         if !self.closed.is_empty() {
-            return Some(Doubt::Closed(self.closed));
+            return Some(HaproxyCfgUncertainty::Closed(self.closed));
         }
         if !self.unread.is_empty() {
-            return Some(Doubt::Unread(self.unread));
+            return Some(HaproxyCfgUncertainty::Unread(self.unread));
         }
         if !self.root.exists(INVOCATIONS) {
             return None;
@@ -148,14 +151,14 @@ impl Sources<'_> {
         let target = unit.and_then(|path| self.root.link(path)).unwrap_or_default();
         let name = target.file_name().and_then(|name| name.to_str()).unwrap_or(NAME);
         let Some(started) = self.root.link_changed(&format!("{INVOCATIONS}/invocation:{name}")) else {
-            return Some(Doubt::UnitStopped);
+            return Some(HaproxyCfgUncertainty::UnitStopped);
         };
         let (written, path) = self.newest?;
-        (written > started).then_some(Doubt::UnitChanged(path))
+        (written > started).then_some(HaproxyCfgUncertainty::UnitChanged(path))
     }
 }
 
-fn read_file(root: &Root, path: &str) -> io::Result<(String, SystemTime)> {
+fn read_file(root: &FilesystemRoot, path: &str) -> io::Result<(String, SystemTime)> {
     let opened = root.open(path)?;
     let text = file::decode(&file::read_at_most(&opened, file::MAX_BYTES)?).into_owned();
     Ok((text, opened.metadata()?.modified()?))
@@ -207,7 +210,7 @@ fn has_other_files(unit: &str, command: &[String]) -> bool {
 }
 
 /// Splits `command` into words, and replaces `$NAME` as a word of its own, and `${NAME}` anywhere (systemd.service(5)).
-fn words(command: &str, variables: &Variables) -> Vec<String> {
+fn words(command: &str, variables: &EnvironmentVariables) -> Vec<String> {
     let mut words = Vec::new();
     for word in command.split_whitespace().map(unquoted) {
         if let Some(name) = word.strip_prefix('$').filter(|name| !name.starts_with('{')) {

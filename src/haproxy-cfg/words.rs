@@ -5,21 +5,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::Known;
+use crate::MaybeKnown;
 
-pub(crate) type Variables = BTreeMap<String, String>;
+pub(crate) type EnvironmentVariables = BTreeMap<String, String>;
 
 /// How much variables may add to one line. A limit is needed because each `setenv` can multiply the length of a value.
 const EXPANSION_MAX_BYTES: usize = 4096;
 
 /// The words of a line without its comment, as they are written: with their quotes, escapes and variables.
-pub(crate) struct Line<'a> {
+pub(crate) struct CfgLine<'a> {
     pub written: Vec<&'a str>,
     /// No word has a quote or an escape, so each one means what is written. Nearly all lines are plain.
     pub is_plain: bool,
 }
 
-impl<'a> Line<'a> {
+impl<'a> CfgLine<'a> {
     pub(crate) fn split(text: &'a str) -> Self {
         let mut line = Self { written: Vec::new(), is_plain: true };
         let mut rest = text.trim_ascii();
@@ -54,14 +54,14 @@ impl<'a> Line<'a> {
     }
 
     /// Returns the words without quotes and escapes, and with the values of their variables.
-    pub(crate) fn expand(&self, variables: &Variables) -> Vec<String> {
+    pub(crate) fn expand(&self, variables: &EnvironmentVariables) -> Vec<String> {
         let mut room = EXPANSION_MAX_BYTES;
         self.written.iter().flat_map(|word| expand_word(word, variables, &mut room)).collect()
     }
 }
 
 /// A word expands to several if it refers to a list. `room` is how much variables may still add.
-fn expand_word(written: &str, variables: &Variables, room: &mut usize) -> Vec<String> {
+fn expand_word(written: &str, variables: &EnvironmentVariables, room: &mut usize) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = Some(String::new());
     let mut quote = None;
@@ -106,7 +106,7 @@ fn split_reference(text: &str) -> (&str, &str) {
 }
 
 /// Looks up `NAME`, `{NAME}`, `{NAME-default}` or `{NAME[*]}`.
-fn value_of<'a>(reference: &'a str, variables: &'a Variables) -> Known<&'a str> {
+fn value_of<'a>(reference: &'a str, variables: &'a EnvironmentVariables) -> MaybeKnown<&'a str> {
     let inner = reference.trim_start_matches('{').trim_end_matches('}').trim_end_matches("[*]");
     let (name, default) =
         inner.split_once('-').map_or((inner, None), |(name, default)| (name, Some(default)));
@@ -114,7 +114,7 @@ fn value_of<'a>(reference: &'a str, variables: &'a Variables) -> Known<&'a str> 
     known(value)
 }
 
-pub(crate) fn known(word: &str) -> Known<&str> {
+pub(crate) fn known(word: &str) -> MaybeKnown<&str> {
     (!word.contains('$')).then_some(word)
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn is_list(word: &str) -> bool {
 }
 
 /// Parses a time. A number without a unit is a multiple of `default_unit`.
-pub(crate) fn time(word: &str, default_unit: Duration) -> Known<Duration> {
+pub(crate) fn time(word: &str, default_unit: Duration) -> MaybeKnown<Duration> {
     let number = word.trim_end_matches(char::is_alphabetic);
     let unit = match word.strip_prefix(number)? {
         "" => default_unit,
@@ -139,6 +139,6 @@ pub(crate) fn time(word: &str, default_unit: Duration) -> Known<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
-pub(crate) fn millis(word: &str) -> Known<Duration> {
+pub(crate) fn millis(word: &str) -> MaybeKnown<Duration> {
     time(word, Duration::from_millis(1))
 }

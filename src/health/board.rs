@@ -1,4 +1,4 @@
-//! Combines the health check assessments and the readings of HAProxy's state into one `Checkup`, and publishes it.
+//! Combines the health check assessments and the readings of HAProxy's state into one `HealthSummary`, and publishes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::first_checks::FIRST_CHECKS;
-use super::judge::{Assessment, combine, combine_spreads};
-use super::liveness::Liveness;
-use super::load::Load;
-use super::proxies::Reading;
-use vipd_model::{Checkup, Health, NoSlot, ProxiesDown};
+use super::judge::{HealthAssessment, combine, combine_spreads};
+use super::liveness::HaproxyLiveness;
+use super::load::HaproxyOverload;
+use super::proxies::HaproxyReading;
+use vipd_model::{ExhaustedConnectionLimit, Health, HealthSummary, ProxyStates};
 use vipd_runtime::send_if_changed;
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
@@ -48,13 +48,13 @@ const OVERLAP_MAX: Duration = Duration::from_secs(3);
 
 /// The newest result of one check.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub assessment: Assessment,
-    /// See [`Checkup::spread`].
+pub(super) struct HealthBoardEntry {
+    pub assessment: HealthAssessment,
+    /// See [`HealthSummary::spread`].
     pub spread: Duration,
     /// Describes HAProxy's load if the latest probe got no response because HAProxy is busy. `None` otherwise.
     pub busy: Option<String>,
-    pub liveness: Liveness,
+    pub liveness: HaproxyLiveness,
     /// Nothing listens on the runtime socket any more.
     pub has_lost_socket: bool,
     /// The check keeps a connection to a frontend open.
@@ -62,30 +62,30 @@ pub(super) struct Entry {
 }
 
 #[derive(Clone)]
-pub(super) struct Board {
-    tx: Arc<watch::Sender<Checkup>>,
-    state: Arc<Mutex<State>>,
+pub(super) struct HealthBoard {
+    tx: Arc<watch::Sender<HealthSummary>>,
+    state: Arc<Mutex<HealthBoardState>>,
 }
 
 #[derive(Default)]
-struct State {
-    entries: Vec<Entry>,
+struct HealthBoardState {
+    entries: Vec<HealthBoardEntry>,
     /// When the latest reading arrived. `None` unless that reading showed HAProxy to be idle.
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
-    load: Option<(Instant, Load)>,
+    load: Option<(Instant, HaproxyOverload)>,
     /// The newest rate limit or queue, and when it was read.
     delay: Option<(Instant, String)>,
     /// Since when every reading has failed, although HAProxy passes its checks and is not full.
     unread_since: Option<Instant>,
     is_too_large: bool,
     /// When a reading last found each limit used up.
-    no_slot_at: BTreeMap<NoSlot, Instant>,
+    no_slot_at: BTreeMap<ExhaustedConnectionLimit, Instant>,
     /// The latest count of proxies that are down, and when it was read.
-    proxies_down: Option<(Instant, ProxiesDown)>,
+    proxies_down: Option<(Instant, ProxyStates)>,
     /// Whether to report the proxies that are down (`health.haproxy_serving`).
     counts_proxies: bool,
-    processes: Processes,
+    second_haproxy: SecondHaproxyDetector,
     doubted: Option<Instant>,
 }
 
@@ -93,11 +93,11 @@ struct State {
 /// contrast, each reading of HAProxy's state opens a new connection, which reaches the process that bound the socket
 /// last. If the check and the readings keep seeing different PIDs, two processes are running.
 #[derive(Default)]
-struct Processes {
+struct SecondHaproxyDetector {
     newest: Option<u32>,
     /// If the health check is connected to an older process, holds its PID and the time when this was first noticed.
     older: Option<(u32, Instant)>,
-    /// See [`Checkup::two_processes`].
+    /// See [`HealthSummary::two_processes`].
     both: Option<[u32; 2]>,
     /// The last process that has answered the health check.
     checked: Option<u32>,
@@ -105,7 +105,7 @@ struct Processes {
     is_reading_outdated: bool,
 }
 
-impl Processes {
+impl SecondHaproxyDetector {
     fn on_probe(&mut self, checked: Option<u32>, now: Instant) {
         if checked.is_some() && checked != self.checked {
             self.checked = checked;
@@ -119,26 +119,27 @@ impl Processes {
     }
 }
 
-impl Board {
+impl HealthBoard {
     pub(super) fn new(
-        tx: Arc<watch::Sender<Checkup>>,
-        assessments: Vec<Assessment>,
+        tx: Arc<watch::Sender<HealthSummary>>,
+        assessments: Vec<HealthAssessment>,
         counts_proxies: bool,
     ) -> Self {
-        let entries = assessments.into_iter().map(|assessment| Entry {
+        let entries = assessments.into_iter().map(|assessment| HealthBoardEntry {
             assessment,
             spread: Duration::ZERO,
             busy: None,
-            liveness: Liveness::Unknown,
+            liveness: HaproxyLiveness::Unknown,
             has_lost_socket: false,
             holds_connection: false,
         });
-        let state = State { entries: entries.collect(), counts_proxies, ..State::default() };
+        let state =
+            HealthBoardState { entries: entries.collect(), counts_proxies, ..HealthBoardState::default() };
         tx.send_replace(state.checkup());
         Self { tx, state: Arc::new(Mutex::new(state)) }
     }
 
-    pub(super) fn show(&self, place: usize, entry: Entry) {
+    pub(super) fn show(&self, place: usize, entry: HealthBoardEntry) {
         let mut state = self.state.lock();
         if let Some(own) = state.entries.get_mut(place) {
             *own = entry;
@@ -149,9 +150,9 @@ impl Board {
     /// Records the PID of the process that has just responded to the health check on the runtime socket.
     pub(super) fn show_checked_process(&self, process: Option<u32>) {
         let mut state = self.state.lock();
-        let before = (state.processes.both, state.processes.is_reading_outdated);
-        state.processes.on_probe(process, Instant::now());
-        if (state.processes.both, state.processes.is_reading_outdated) != before {
+        let before = (state.second_haproxy.both, state.second_haproxy.is_reading_outdated);
+        state.second_haproxy.on_probe(process, Instant::now());
+        if (state.second_haproxy.both, state.second_haproxy.is_reading_outdated) != before {
             self.publish(&mut state);
         }
     }
@@ -159,13 +160,13 @@ impl Board {
     /// Records a reading of HAProxy's state and publishes the result. If `reading` is `None`, the earlier values are
     /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
     /// HAProxy is down, the proxy count and the PID are cleared.
-    pub(super) fn show_reading(&self, reading: Option<Reading>, is_too_large: bool) {
+    pub(super) fn show_reading(&self, reading: Option<HaproxyReading>, is_too_large: bool) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.is_too_large = is_too_large;
-        if let Some(Reading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
+        if let Some(HaproxyReading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
             state.unread_since = None;
             state.delay = delay.map(|why| (now, why)).or(state.delay.take());
-            (state.processes.newest, state.processes.is_reading_outdated) = (process, false);
+            (state.second_haproxy.newest, state.second_haproxy.is_reading_outdated) = (process, false);
             state.idle_at = is_idle.then_some(now);
             state.no_slot_at.retain(|_, at| now - *at < NO_SLOT_MEMORY);
             state.no_slot_at.extend(no_slot.into_iter().map(|limit| (limit, now)));
@@ -174,7 +175,7 @@ impl Board {
         } else {
             let checkup = state.checkup();
             if checkup.has_local_failure() {
-                (state.proxies_down, state.processes.newest) = (None, None);
+                (state.proxies_down, state.second_haproxy.newest) = (None, None);
             }
             let is_unexplained = checkup.health == Health::Healthy && checkup.busy.is_none();
             state.unread_since = is_unexplained.then(|| state.unread_since.unwrap_or(now));
@@ -183,7 +184,7 @@ impl Board {
     }
 
     /// Records the load of a reading that is not complete yet.
-    pub(super) fn show_load(&self, load: Load) {
+    pub(super) fn show_load(&self, load: HaproxyOverload) {
         self.state.lock().load = Some((Instant::now(), load));
     }
 
@@ -201,7 +202,7 @@ impl Board {
         self.state.lock().idle_at.is_some_and(|at| at.elapsed() <= age)
     }
 
-    pub(super) fn load(&self) -> Option<Load> {
+    pub(super) fn load(&self) -> Option<HaproxyOverload> {
         self.state.lock().load().cloned()
     }
 
@@ -217,7 +218,7 @@ impl Board {
         });
     }
 
-    fn publish(&self, state: &mut State) {
+    fn publish(&self, state: &mut HealthBoardState) {
         let checkup = state.checkup();
         let doubt = state.entries.iter().find_map(|entry| entry.assessment.doubt());
         if let Some(why) = doubt
@@ -231,13 +232,13 @@ impl Board {
     }
 }
 
-impl State {
-    fn load(&self) -> Option<&Load> {
+impl HealthBoardState {
+    fn load(&self) -> Option<&HaproxyOverload> {
         self.load.as_ref().filter(|(at, _)| at.elapsed() < LOAD_MEMORY).map(|(_, load)| load)
     }
 
-    fn checkup(&self) -> Checkup {
-        let assessments: Vec<Assessment> =
+    fn checkup(&self) -> HealthSummary {
+        let assessments: Vec<HealthAssessment> =
             self.entries.iter().map(|entry| entry.assessment.clone()).collect();
         let health = combine(&assessments);
         let count =
@@ -245,16 +246,18 @@ impl State {
         let proxies_down = count.map(|(_, down)| down.clone());
         let failing = || self.entries.iter().filter(|entry| entry.assessment.health.is_unhealthy());
         let spread = combine_spreads(failing().map(|entry| entry.spread), proxies_down.as_ref());
-        let is_throttled = matches!(self.load(), Some(Load::Throttled(_)));
+        let is_throttled = matches!(self.load(), Some(HaproxyOverload::Throttled(_)));
         let busy = match self.load() {
-            Some(Load::Full(why)) => Some(why.clone()),
-            Some(Load::Throttled(_)) | None => self.entries.iter().find_map(|entry| entry.busy.clone()),
+            Some(HaproxyOverload::Full(why)) => Some(why.clone()),
+            Some(HaproxyOverload::Throttled(_)) | None => {
+                self.entries.iter().find_map(|entry| entry.busy.clone())
+            }
         };
         let liveness = self.entries.iter().map(|entry| entry.liveness).max();
         let no_slot = match (&busy, self.load()) {
             (None, _) => [].into(),
             // If no reading shows a load, `busy` means that a check's new connection gets no response.
-            (Some(_), None) => [NoSlot::Anywhere].into(),
+            (Some(_), None) => [ExhaustedConnectionLimit::Anywhere].into(),
             (Some(_), Some(_)) => {
                 let recent = self.no_slot_at.iter().filter(|(_, at)| at.elapsed() < NO_SLOT_MEMORY);
                 recent.map(|(limit, _)| limit.clone()).collect()
@@ -266,7 +269,7 @@ impl State {
         let blind =
             blind.or(are_rows_unread.then_some(if self.is_too_large { TOO_LARGE } else { ROWS_UNREAD }));
         let delay = self.delay.as_ref().filter(|(at, _)| at.elapsed() < NO_SLOT_MEMORY);
-        Checkup {
+        HealthSummary {
             no_slot,
             delay: delay.map(|(_, why)| why.clone()),
             are_rows_unread,
@@ -274,14 +277,14 @@ impl State {
             // An unknown health has that reason already.
             blind_check: if health.is_unknown() { None } else { blind.map(str::to_owned) },
             has_only_lost_socket: health.is_unhealthy() && failing().all(|entry| entry.has_lost_socket),
-            is_frozen: health.is_unhealthy() && liveness.is_some_and(Liveness::is_frozen),
+            is_frozen: health.is_unhealthy() && liveness.is_some_and(HaproxyLiveness::is_frozen),
             spread,
             busy,
             is_throttled,
-            is_reading_outdated: proxies_down.is_some() && self.processes.is_reading_outdated,
+            is_reading_outdated: proxies_down.is_some() && self.second_haproxy.is_reading_outdated,
             proxies_down,
-            process: self.processes.newest,
-            two_processes: self.processes.both,
+            process: self.second_haproxy.newest,
+            two_processes: self.second_haproxy.both,
             ..health.into()
         }
     }
@@ -293,18 +296,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_reading_of_the_previous_process_is_outdated() {
-        let (tx, checkups) = watch::channel(Checkup::default());
-        let board = Board::new(Arc::new(tx), Vec::new(), true);
+        let (tx, checkups) = watch::channel(HealthSummary::default());
+        let board = HealthBoard::new(Arc::new(tx), Vec::new(), true);
         let read = |process| {
             board.show_reading(
-                Some(Reading {
+                Some(HaproxyReading {
                     load: None,
                     delay: None,
                     no_slot: [].into(),
                     is_idle: true,
-                    down: ProxiesDown::default(),
+                    down: ProxyStates::default(),
                     process,
-                    sample: crate::counts::Sample::default(),
+                    sample: crate::counts::ServiceCountsSample::default(),
                 }),
                 false,
             );
@@ -325,9 +328,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rows_that_stay_unread_are_a_blind_check() {
         for (busy, seconds, is_blind) in [(None, 4, false), (None, 6, true), (Some("maxconn"), 60, false)] {
-            let (tx, checkups) = watch::channel(Checkup::default());
-            let assessment = Assessment { health: Health::Healthy, is_weak: false };
-            let board = Board::new(Arc::new(tx), vec![assessment], true);
+            let (tx, checkups) = watch::channel(HealthSummary::default());
+            let assessment = HealthAssessment { health: Health::Healthy, is_weak: false };
+            let board = HealthBoard::new(Arc::new(tx), vec![assessment], true);
             board.state.lock().entries[0].busy = busy.map(str::to_owned);
             for _ in 0..seconds {
                 board.show_reading(None, false);
@@ -341,7 +344,7 @@ mod tests {
 
     #[test]
     fn only_a_lingering_old_process_is_reported() {
-        let (mut processes, start) = (Processes::default(), Instant::now());
+        let (mut processes, start) = (SecondHaproxyDetector::default(), Instant::now());
         for (second, checked, newest, both) in [
             (0, 1, 1, None),
             // During a reload, either the probe or the reading reaches the new process first. That brief mismatch is

@@ -12,38 +12,38 @@ use std::ops::RangeInclusive;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::old_workers::OldWorkers;
-use self::totals::Totals;
-use super::servers::Servers;
-use super::stat::{Info, Proxy};
-use vipd_config::InForce;
+use self::old_workers::OldWorkerConnections;
+use self::totals::BackendServerTotals;
+use super::servers::ServerStatsTable;
+use super::stat::{ProxyStats, ShowInfoResponse};
+use vipd_config::ActiveConfig;
 use vipd_model::{ServerCount, ServiceCounts};
 use vipd_runtime::background;
 
 /// Reads the ports on which HAProxy accepts clients; `None` if they are not known. It may block.
-pub type ReadPorts = fn() -> Option<Vec<RangeInclusive<u16>>>;
+pub type HaproxyPortsReader = fn() -> Option<Vec<RangeInclusive<u16>>>;
 
 /// The figures in one reading of HAProxy's newest process.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Sample {
+pub(super) struct ServiceCountsSample {
     pid: u64,
     connections: u64,
-    backends: BTreeMap<String, Backend>,
+    backends: BTreeMap<String, BackendServerCount>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Backend {
+struct BackendServerCount {
     id: u64,
     /// The total is known only if the reading includes the servers.
     servers: ServerCount,
 }
 
-impl Sample {
+impl ServiceCountsSample {
     /// Takes the backends for whose names `is_shown` holds. `servers` is `None` if they were not read.
     pub(super) fn of(
-        info: &Info<'_>,
-        proxies: &[Proxy],
-        servers: Option<&Servers>,
+        info: &ShowInfoResponse<'_>,
+        proxies: &[ProxyStats],
+        servers: Option<&ServerStatsTable>,
         is_shown: impl Fn(&str) -> bool,
     ) -> Self {
         let mut backends = BTreeMap::new();
@@ -52,7 +52,7 @@ impl Sample {
                 up: u32::try_from(proxy.servers_up).unwrap_or(u32::MAX),
                 total: servers.map(|servers| servers.of(&proxy.name).unwrap_or_default().count),
             };
-            backends.insert(proxy.name.clone(), Backend { id: proxy.id, servers });
+            backends.insert(proxy.name.clone(), BackendServerCount { id: proxy.id, servers });
         }
         Self { pid: info.number("Pid"), connections: info.number("CurrConns"), backends }
     }
@@ -65,21 +65,21 @@ impl Sample {
 
 /// What is known about one HAProxy process, beyond its latest sample.
 #[derive(Default)]
-struct Process {
+struct HaproxyProcessCounts {
     pid: u64,
-    totals: Totals,
-    old_workers: OldWorkers,
+    totals: BackendServerTotals,
+    old_workers: OldWorkerConnections,
 }
 
 /// Completes each sample and publishes it, until the checks stop. This is a task of its own, so that a slow count delays no
 /// reading.
 pub(super) async fn publish(
-    mut samples: watch::Receiver<Option<Sample>>,
-    in_force: watch::Receiver<InForce>,
+    mut samples: watch::Receiver<Option<ServiceCountsSample>>,
+    in_force: watch::Receiver<ActiveConfig>,
     counts: watch::Sender<Option<ServiceCounts>>,
-    haproxy_ports: ReadPorts,
+    haproxy_ports: HaproxyPortsReader,
 ) {
-    let mut process = Process::default();
+    let mut process = HaproxyProcessCounts::default();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
         let config = in_force.borrow().config.clone();
@@ -88,7 +88,7 @@ pub(super) async fn publish(
             continue;
         };
         if sample.pid != process.pid {
-            process = Process { pid: sample.pid, ..Process::default() };
+            process = HaproxyProcessCounts { pid: sample.pid, ..HaproxyProcessCounts::default() };
         }
         let began = Instant::now();
         if process.old_workers.is_count_due(began) {

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::AGAIN_AFTER;
-use super::judge::Probe;
+use super::judge::HealthProbeResult;
 use vipd_runtime::{HostPort, causes};
 
 /// The maximum size of a response's status line and headers. hyper's default limit is 400 KiB.
@@ -39,7 +39,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The address and path for an HTTP check, parsed from an absolute `http://` URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Target {
+pub struct HttpCheckTarget {
     host: String,
     port: u16,
     /// The value of the Host header.
@@ -49,7 +49,7 @@ pub struct Target {
 
 /// An error from parsing the URL of an HTTP check.
 #[derive(Debug, thiserror::Error)]
-pub enum UrlError {
+pub enum CheckUrlError {
     #[error("\"{0}\" is not a URL: it looks like http://127.0.0.1:8404/healthz")]
     Malformed(String),
     #[error("\"{0}\" does not begin with http://: the check runs on this host and speaks plain HTTP")]
@@ -58,18 +58,18 @@ pub enum UrlError {
     UserInfo(String),
 }
 
-impl FromStr for Target {
-    type Err = UrlError;
+impl FromStr for HttpCheckTarget {
+    type Err = CheckUrlError;
 
-    fn from_str(text: &str) -> Result<Self, UrlError> {
-        let malformed = || UrlError::Malformed(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, CheckUrlError> {
+        let malformed = || CheckUrlError::Malformed(text.to_owned());
         let url: Uri = text.parse().map_err(|_| malformed())?;
         if url.scheme_str() != Some("http") {
-            return Err(UrlError::NotHttp(text.to_owned()));
+            return Err(CheckUrlError::NotHttp(text.to_owned()));
         }
         let authority = url.authority().ok_or_else(malformed)?;
         if authority.as_str().contains('@') {
-            return Err(UrlError::UserInfo(text.to_owned()));
+            return Err(CheckUrlError::UserInfo(text.to_owned()));
         }
         let HostPort { host, port } = HostPort::of_url(text).ok_or_else(malformed)?;
         let path = url.path_and_query().map_or("/", |path| path.as_str());
@@ -85,19 +85,19 @@ impl FromStr for Target {
 pub(super) struct HttpCheck {
     url: String,
     timeout: Duration,
-    target: Result<Target, UrlError>,
+    target: Result<HttpCheckTarget, CheckUrlError>,
     /// True if the configuration sets `health.fall`. If true, a refused connection is an ordinary failure that counts
     /// towards `fall`. If false, a refused connection is taken as proof that HAProxy has died.
     counts_each: bool,
-    held: Option<Held>,
+    held: Option<IdleHttpConnection>,
     /// The request in flight on the held connection. The request is not cancelled when its probe finishes, because that
     /// would close the connection. An HAProxy at its connection limit would not accept a replacement.
-    asking: Option<Pin<Box<dyn Future<Output = Option<Held>> + Send>>>,
+    asking: Option<Pin<Box<dyn Future<Output = Option<IdleHttpConnection>> + Send>>>,
     held_at: Option<Instant>,
 }
 
 /// An idle connection that is held open. It is used for a request only when a new connection gets no response.
-enum Held {
+enum IdleHttpConnection {
     /// A keep-alive connection, which the server has left open after a response.
     Kept { task: JoinHandle<()>, body: Option<Incoming>, sender: SendRequest<Empty<Bytes>> },
     /// A plain TCP connection, used if the server does not support keep-alive. No request is ever sent on it.
@@ -105,14 +105,14 @@ enum Held {
 }
 
 /// An HTTP response whose body has not been read yet, and its connection.
-struct Answer {
+struct HttpCheckResponse {
     response: Response<Incoming>,
     task: JoinHandle<()>,
     sender: SendRequest<Empty<Bytes>>,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum GetError {
+enum HttpCheckError {
     #[error("connecting failed: {0}")]
     Connect(#[source] std::io::Error),
     #[error("no HTTP answer: {}", causes::describe(.0))]
@@ -146,17 +146,18 @@ impl HttpCheck {
     /// Sends one GET. The timeout covers everything from connecting to receiving the response headers. A status from
     /// 200 to 399 passes, as in HAProxy's own `option httpchk`. If the response is late, a second GET is sent on the
     /// held connection. If that GET succeeds, the server is working and may just have reached its connection limit.
-    pub(super) async fn probe(&mut self) -> Probe {
+    pub(super) async fn probe(&mut self) -> HealthProbeResult {
         let target = match &self.target {
             Ok(target) => target,
-            Err(error) => return Probe::Mute(self.says(&error.to_string())),
+            Err(error) => return HealthProbeResult::Mute(self.says(&error.to_string())),
         };
         let mut is_held_served = false;
         let looked = {
             let look = tokio::time::timeout(self.timeout, get_with_retry(target, self.counts_each));
             let ask_held = async {
                 sleep(self.timeout / 2).await;
-                if let Some(held) = self.held.take_if(|held| matches!(held, Held::Kept { .. })) {
+                if let Some(held) = self.held.take_if(|held| matches!(held, IdleHttpConnection::Kept { .. }))
+                {
                     self.asking = Some(Box::pin(held.ask(target.clone())));
                 }
                 if let Some(asking) = &mut self.asking {
@@ -174,33 +175,33 @@ impl HttpCheck {
             Ok(Ok(answer)) if is_good(answer.response.status()) => {
                 self.asking = None;
                 self.hold(answer).await;
-                Probe::Passed
+                HealthProbeResult::Passed
             }
-            Ok(Ok(answer)) => {
-                Probe::Rejected(self.says(&format!("answers {}", answer.response.status().as_u16())))
-            }
+            Ok(Ok(answer)) => HealthProbeResult::Rejected(
+                self.says(&format!("answers {}", answer.response.status().as_u16())),
+            ),
             Ok(Err(error)) if error.is_refused() && !self.counts_each => {
-                Probe::Refused(self.says(&error.to_string()))
+                HealthProbeResult::Refused(self.says(&error.to_string()))
             }
-            Ok(Err(error)) => Probe::Failed(self.says(&error.to_string())),
-            Err(_elapsed) if is_held_served => Probe::Busy(
+            Ok(Err(error)) => HealthProbeResult::Failed(self.says(&error.to_string())),
+            Err(_elapsed) if is_held_served => HealthProbeResult::Busy(
                 "it answers on open connections and not on new ones, as when it has reached maxconn"
                     .to_owned(),
             ),
-            Err(_elapsed) => {
-                Probe::TimedOut(self.says(&format!("no answer within {} ms", self.timeout.as_millis())))
-            }
+            Err(_elapsed) => HealthProbeResult::TimedOut(
+                self.says(&format!("no answer within {} ms", self.timeout.as_millis())),
+            ),
         }
     }
 
     /// Keeps the connection of `answer` open, or opens a new one if the server does not support keep-alive. Does
     /// nothing if a connection is already held, or if the last attempt was less than `HOLD_INTERVAL` ago.
-    async fn hold(&mut self, answer: Answer) {
+    async fn hold(&mut self, answer: HttpCheckResponse) {
         if self.held.is_some() || self.held_at.is_some_and(|at| at.elapsed() < HOLD_INTERVAL) {
             return;
         }
         self.held_at = Some(Instant::now());
-        let Answer { response, task, sender } = answer;
+        let HttpCheckResponse { response, task, sender } = answer;
         let closes =
             response.version() < Version::HTTP_11
                 || response.headers().get_all(CONNECTION).iter().any(|value| {
@@ -209,9 +210,13 @@ impl HttpCheck {
         self.held = if closes {
             let Ok(target) = &self.target else { return };
             let connect = TcpStream::connect((target.host.as_str(), target.port));
-            tokio::time::timeout(HOLD_TIMEOUT, connect).await.ok().and_then(Result::ok).map(Held::Bare)
+            tokio::time::timeout(HOLD_TIMEOUT, connect)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .map(IdleHttpConnection::Bare)
         } else {
-            Some(Held::Kept { task, body: Some(response.into_body()), sender })
+            Some(IdleHttpConnection::Kept { task, body: Some(response.into_body()), sender })
         };
     }
 
@@ -220,23 +225,27 @@ impl HttpCheck {
     }
 }
 
-impl Held {
+impl IdleHttpConnection {
     /// Sends a GET, and returns the connection if the response status is 2xx or 3xx.
-    async fn ask(self, target: Target) -> Option<Self> {
-        let Held::Kept { task, body, mut sender } = self else { return None };
+    async fn ask(self, target: HttpCheckTarget) -> Option<Self> {
+        let IdleHttpConnection::Kept { task, body, mut sender } = self else { return None };
         if let Some(body) = body {
             Limited::new(body, MAX_BODY).collect().await.ok()?;
         }
         sender.ready().await.ok()?;
         let response = sender.send_request(request(&target).ok()?).await.ok()?;
-        is_good(response.status()).then(|| Held::Kept { task, body: Some(response.into_body()), sender })
+        is_good(response.status()).then(|| IdleHttpConnection::Kept {
+            task,
+            body: Some(response.into_body()),
+            sender,
+        })
     }
 
     /// Waits until the server closes the connection, and then returns true. Returns false instead if the response body
     /// exceeds `MAX_BODY`, in which case the caller must drop the connection. Cancel-safe.
     async fn closed(&mut self) -> bool {
         match self {
-            Held::Kept { task, body, .. } => {
+            IdleHttpConnection::Kept { task, body, .. } => {
                 let mut read = 0;
                 while let Some(open) = body {
                     match open.frame().await {
@@ -254,7 +263,7 @@ impl Held {
             }
             // Treat incoming data like a close. We sent no request, so the data can only be a timeout response (408),
             // which the server sends just before it closes the connection.
-            Held::Bare(stream) => {
+            IdleHttpConnection::Bare(stream) => {
                 let _ = stream.read(&mut [0; 64]).await;
                 true
             }
@@ -262,16 +271,16 @@ impl Held {
     }
 }
 
-impl GetError {
+impl HttpCheckError {
     /// Returns true if the server may be dead or dying: the connection was refused, or failed before a response
     /// arrived.
     fn may_be_gone(&self) -> bool {
-        self.is_refused() || matches!(self, GetError::Exchange(_))
+        self.is_refused() || matches!(self, HttpCheckError::Exchange(_))
     }
 
     /// Returns true if the connection was refused.
     fn is_refused(&self) -> bool {
-        matches!(self, GetError::Connect(error) if error.kind() == ErrorKind::ConnectionRefused)
+        matches!(self, HttpCheckError::Connect(error) if error.kind() == ErrorKind::ConnectionRefused)
     }
 }
 
@@ -282,10 +291,13 @@ fn is_good(status: StatusCode) -> bool {
 /// Sends a GET. Unless `counts_each` is set, retries at once if the connection is refused or closes without a response.
 /// Neither error is conclusive the first time: a reload may close the port briefly, and a dying process may still
 /// accept a connection that it never answers.
-async fn get_with_retry(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
+async fn get_with_retry(
+    target: &HttpCheckTarget,
+    counts_each: bool,
+) -> Result<HttpCheckResponse, HttpCheckError> {
     let mut answer = get(target).await;
     for pause in AGAIN_AFTER {
-        if counts_each || !answer.as_ref().is_err_and(GetError::may_be_gone) {
+        if counts_each || !answer.as_ref().is_err_and(HttpCheckError::may_be_gone) {
             break;
         }
         sleep(pause).await;
@@ -294,7 +306,7 @@ async fn get_with_retry(target: &Target, counts_each: bool) -> Result<Answer, Ge
     answer
 }
 
-fn request(target: &Target) -> hyper::http::Result<Request<Empty<Bytes>>> {
+fn request(target: &HttpCheckTarget) -> hyper::http::Result<Request<Empty<Bytes>>> {
     Request::get(target.path.clone())
         .header(HOST, target.authority.clone())
         .header(USER_AGENT, concat!("vipd/", env!("CARGO_PKG_VERSION")))
@@ -302,19 +314,20 @@ fn request(target: &Target) -> hyper::http::Result<Request<Empty<Bytes>>> {
 }
 
 /// Sends a GET and reads the response headers.
-async fn get(target: &Target) -> Result<Answer, GetError> {
-    let stream = TcpStream::connect((target.host.as_str(), target.port)).await.map_err(GetError::Connect)?;
+async fn get(target: &HttpCheckTarget) -> Result<HttpCheckResponse, HttpCheckError> {
+    let stream =
+        TcpStream::connect((target.host.as_str(), target.port)).await.map_err(HttpCheckError::Connect)?;
     let (mut sender, connection) = http1::Builder::new()
         .max_buf_size(MAX_HEAD)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(GetError::Exchange)?;
-    let request = request(target).map_err(GetError::Request)?;
+        .map_err(HttpCheckError::Exchange)?;
+    let request = request(target).map_err(HttpCheckError::Request)?;
     // Ignore the task's result, because a broken connection also makes the request fail. The task does not leak: it
     // exits when `sender` is dropped, if not before.
     let task = tokio::spawn(async move { drop(connection.await) });
-    let response = sender.send_request(request).await.map_err(GetError::Exchange)?;
-    Ok(Answer { response, task, sender })
+    let response = sender.send_request(request).await.map_err(HttpCheckError::Exchange)?;
+    Ok(HttpCheckResponse { response, task, sender })
 }
 
 #[cfg(test)]
@@ -328,7 +341,7 @@ mod tests {
             ("http://localhost", "localhost", 80, "localhost", "/"),
             ("http://[::1]:8404/a?b=c", "::1", 8404, "[::1]:8404", "/a?b=c"),
         ] {
-            let target: Target = url.parse().unwrap();
+            let target: HttpCheckTarget = url.parse().unwrap();
             assert_eq!((target.host.as_str(), target.port), (host, port), "{url}");
             assert_eq!(
                 (target.authority.to_str().unwrap(), target.path.to_string().as_str()),
@@ -347,7 +360,7 @@ mod tests {
             "http://a:/",
             "http://u:p@a/",
         ] {
-            assert!(bad.parse::<Target>().is_err(), "{bad}");
+            assert!(bad.parse::<HttpCheckTarget>().is_err(), "{bad}");
         }
     }
 }

@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use vipd_model::{Health, ProxiesDown, SERVER_SPREAD};
+use vipd_model::{Health, ProxyStates, SERVER_SPREAD};
 
 /// The time allowed for another member's assessment to arrive, even if its host is under load.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const NOT_YET: &str = "not checked yet";
 
 /// The result of one probe. Each string is a human-readable reason that names the check.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Probe {
+pub(super) enum HealthProbeResult {
     Passed,
     /// The response was invalid or missing. The assessment becomes unhealthy after `fall` consecutive failures.
     Failed(String),
@@ -61,13 +61,13 @@ pub(super) enum Probe {
 /// leave the state unchanged, but the assessment is `Health::Unknown` until the next probe. If the process was never seen
 /// alive, `Absent` also leaves the state unchanged, and the assessment is `Health::Absent` until the next probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Judge {
+pub(super) struct HealthJudge {
     rise: u32,
     fall: u32,
-    condition: Condition,
+    condition: RiseFallState,
     /// The length of the current streak. It counts successful probes while the condition is `Down`, and failed probes
     /// otherwise.
-    run: u32,
+    streak: u32,
     /// True once a probe has passed or has found a listening process.
     seen_alive: bool,
     /// True if the condition is `Down` because the process is known to have died, rather than because of bad responses
@@ -76,68 +76,74 @@ pub(super) struct Judge {
     /// True if the most recent unsuccessful probe was `Rejected`.
     was_rejected: bool,
     /// Overrides the assessment while the latest probe is inconclusive.
-    mute: Option<Health>,
+    inconclusive: Option<Health>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Condition {
+enum RiseFallState {
     Unjudged,
     Up,
     Down(String),
 }
 
-impl Judge {
+impl HealthJudge {
     /// A `rise` or `fall` of 0 is treated as 1.
     pub(super) fn new(rise: u32, fall: u32) -> Self {
         Self {
             rise: rise.max(1),
             fall: fall.max(1),
-            condition: Condition::Unjudged,
-            run: 0,
+            condition: RiseFallState::Unjudged,
+            streak: 0,
             seen_alive: false,
             is_dead: false,
             was_rejected: false,
-            mute: None,
+            inconclusive: None,
         }
     }
 
-    pub(super) fn note(&mut self, probe: Probe) {
-        self.mute = None;
-        if !matches!(probe, Probe::Passed | Probe::Busy(_)) {
-            self.was_rejected = matches!(probe, Probe::Rejected(_));
+    pub(super) fn note(&mut self, probe: HealthProbeResult) {
+        self.inconclusive = None;
+        if !matches!(probe, HealthProbeResult::Passed | HealthProbeResult::Busy(_)) {
+            self.was_rejected = matches!(probe, HealthProbeResult::Rejected(_));
         }
         match probe {
-            Probe::Busy(_) if self.was_rejected && matches!(self.condition, Condition::Down(_)) => {}
-            Probe::Passed | Probe::Busy(_) => self.passed(),
-            Probe::Failed(why) | Probe::TimedOut(why) | Probe::Stalled(why) | Probe::Rejected(why) => {
-                self.failed(why)
-            }
-            Probe::Absent(why) | Probe::Refused(why) if self.seen_alive => {
+            HealthProbeResult::Busy(_)
+                if self.was_rejected && matches!(self.condition, RiseFallState::Down(_)) => {}
+            HealthProbeResult::Passed | HealthProbeResult::Busy(_) => self.passed(),
+            HealthProbeResult::Failed(why)
+            | HealthProbeResult::TimedOut(why)
+            | HealthProbeResult::Stalled(why)
+            | HealthProbeResult::Rejected(why) => self.failed(why),
+            HealthProbeResult::Absent(why) | HealthProbeResult::Refused(why) if self.seen_alive => {
                 self.down(why);
                 self.is_dead = true;
             }
-            Probe::Refused(why) => self.failed(why),
-            Probe::Silent(why) => {
+            HealthProbeResult::Refused(why) => self.failed(why),
+            HealthProbeResult::Silent(why) => {
                 self.seen_alive = true;
-                self.run = 0;
-                self.mute = Some(Health::Unknown(why));
+                self.streak = 0;
+                self.inconclusive = Some(Health::Unknown(why));
             }
             // The process was never seen alive, so its absence is not a failure. Also reset the count of earlier
             // failures, because the process that caused them is gone.
-            Probe::Absent(why) => (self.run, self.mute) = (0, Some(Health::Absent(why))),
-            Probe::Mute(why) => (self.run, self.mute) = (0, Some(Health::Unknown(why))),
+            HealthProbeResult::Absent(why) => {
+                (self.streak, self.inconclusive) = (0, Some(Health::Absent(why)))
+            }
+            HealthProbeResult::Mute(why) => {
+                (self.streak, self.inconclusive) = (0, Some(Health::Unknown(why)))
+            }
         }
     }
 
     /// Sets the assessment from `probe` alone, bypassing the `rise` and `fall` thresholds.
-    pub(super) fn decide(&mut self, probe: &Probe) {
-        (self.condition, self.run) = (Condition::Unjudged, 0);
+    pub(super) fn decide(&mut self, probe: &HealthProbeResult) {
+        (self.condition, self.streak) = (RiseFallState::Unjudged, 0);
         (0..self.fall).for_each(|_| self.note(probe.clone()));
     }
 
     /// Sets new thresholds and resets the count of consecutive probes. The current assessment is kept.
     pub(super) fn set_limits(&mut self, rise: u32, fall: u32) {
-        (self.rise, self.fall, self.run) = (rise.max(1), fall.max(1), 0);
+        (self.rise, self.fall, self.streak) = (rise.max(1), fall.max(1), 0);
     }
 
     /// Returns how much longer the other members may need to detect the latest failure, if each probes once per
@@ -147,31 +153,31 @@ impl Judge {
     }
 
     pub(super) fn assessment(&self) -> Health {
-        match (&self.mute, &self.condition) {
+        match (&self.inconclusive, &self.condition) {
             (Some(assessment), _) => assessment.clone(),
-            (None, Condition::Unjudged) => Health::Unknown(NOT_YET.to_owned()),
-            (None, Condition::Up) => Health::Healthy,
-            (None, Condition::Down(why)) => Health::Unhealthy(why.clone()),
+            (None, RiseFallState::Unjudged) => Health::Unknown(NOT_YET.to_owned()),
+            (None, RiseFallState::Up) => Health::Healthy,
+            (None, RiseFallState::Down(why)) => Health::Unhealthy(why.clone()),
         }
     }
 
     /// Returns true if the assessment is unhealthy because the process is known to have died.
     pub(super) fn is_dead(&self) -> bool {
-        self.is_dead && self.mute.is_none() && matches!(self.condition, Condition::Down(_))
+        self.is_dead && self.inconclusive.is_none() && matches!(self.condition, RiseFallState::Down(_))
     }
 
     /// Returns true if the latest probes have failed, but their number has not reached `fall` yet.
     pub(super) fn is_falling(&self) -> bool {
-        self.run > 0 && !matches!(self.condition, Condition::Down(_))
+        self.streak > 0 && !matches!(self.condition, RiseFallState::Down(_))
     }
 
     fn passed(&mut self) {
         self.seen_alive = true;
         match self.condition {
-            Condition::Unjudged | Condition::Up => self.up(),
-            Condition::Down(_) => {
-                self.run = self.run.saturating_add(1);
-                if self.run >= self.rise {
+            RiseFallState::Unjudged | RiseFallState::Up => self.up(),
+            RiseFallState::Down(_) => {
+                self.streak = self.streak.saturating_add(1);
+                if self.streak >= self.rise {
                     self.up();
                 }
             }
@@ -180,33 +186,33 @@ impl Judge {
 
     fn failed(&mut self, why: String) {
         match self.condition {
-            Condition::Unjudged | Condition::Up => {
-                self.run = self.run.saturating_add(1);
-                if self.run >= self.fall {
+            RiseFallState::Unjudged | RiseFallState::Up => {
+                self.streak = self.streak.saturating_add(1);
+                if self.streak >= self.fall {
                     self.down(why);
-                } else if self.condition == Condition::Unjudged {
-                    self.mute = Some(Health::Unknown(why));
+                } else if self.condition == RiseFallState::Unjudged {
+                    self.inconclusive = Some(Health::Unknown(why));
                 }
             }
-            Condition::Down(_) => self.down(why),
+            RiseFallState::Down(_) => self.down(why),
         }
     }
 
     fn up(&mut self) {
-        self.condition = Condition::Up;
-        self.run = 0;
+        self.condition = RiseFallState::Up;
+        self.streak = 0;
     }
 
     fn down(&mut self, why: String) {
-        self.condition = Condition::Down(why);
+        self.condition = RiseFallState::Down(why);
         self.is_dead = false;
-        self.run = 0;
+        self.streak = 0;
     }
 }
 
 /// The assessment of one check, and whether it is weak or strong evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Assessment {
+pub(super) struct HealthAssessment {
     pub health: Health,
     /// True if the assessment is only weak evidence. An unresponsive runtime socket is weak evidence of a failure, and is
     /// ignored if another check gives strong evidence of health. A successful TCP check is weak evidence of health,
@@ -214,7 +220,7 @@ pub(super) struct Assessment {
     pub is_weak: bool,
 }
 
-impl Assessment {
+impl HealthAssessment {
     /// Returns the reason why this check has run, and cannot tell whether HAProxy works.
     pub(super) fn blindness(&self) -> Option<&str> {
         if self.health.is_unhealthy() { None } else { self.doubt() }
@@ -232,7 +238,7 @@ impl Assessment {
 
 /// Combines the assessments of all checks. The result is unhealthy if any check is unhealthy. Otherwise it is healthy if
 /// any check is healthy. Failing that, it is absent or unknown.
-pub(super) fn combine(assessments: &[Assessment]) -> Health {
+pub(super) fn combine(assessments: &[HealthAssessment]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
     let healthy = assessments.iter().any(|assessment| assessment.health == Health::Healthy);
@@ -265,7 +271,7 @@ pub(super) fn combine(assessments: &[Assessment]) -> Health {
 /// because one local failure is enough to justify an immediate handover.
 pub(super) fn combine_spreads(
     failing: impl Iterator<Item = Duration>,
-    proxies: Option<&ProxiesDown>,
+    proxies: Option<&ProxyStates>,
 ) -> Duration {
     let shortest = failing.min().unwrap_or_default();
     if !shortest.is_zero() && proxies.is_some_and(|down| down.count > 0) {

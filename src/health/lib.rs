@@ -15,7 +15,7 @@
 //!                      '--Sample--> counts --> watch<ServiceCounts> --> reports
 //! ```
 //!
-//! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
+//! Each check sends one probe at a time, with a deadline. The check's `HealthJudge` counts the results and produces the
 //! assessment, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. If an
 //! HTTP or TCP probe times out while HAProxy is busy, the probe counts as passed. A failover would not help, because
 //! the same clients would overload the next HAProxy. [`external`] adds the checks that run outside vipd.
@@ -49,46 +49,49 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::board::{Board, Entry};
-pub use self::counts::ReadPorts;
-use self::counts::Sample;
+use self::board::{HealthBoard, HealthBoardEntry};
+pub use self::counts::HaproxyPortsReader;
+use self::counts::ServiceCountsSample;
 use self::http::HttpCheck;
-pub use self::http::{Target, UrlError};
-use self::judge::{Assessment, Judge, Probe};
-use self::liveness::Liveness;
-use self::load::Load;
-use self::poll::Poller;
-use self::proxies::Reader;
+pub use self::http::{CheckUrlError, HttpCheckTarget};
+use self::judge::{HealthAssessment, HealthJudge, HealthProbeResult};
+use self::liveness::HaproxyLiveness;
+use self::load::HaproxyOverload;
+use self::poll::StatsPoller;
+use self::proxies::StatsInterpreter;
 pub use self::proxies::propose_backends;
-pub use self::query::{UnknownStart, start_time};
-use self::socket::RuntimeSocket;
+pub use self::query::{HaproxyUptimeError, start_time};
+use self::socket::RuntimeSocketCheck;
 use self::tcp::TcpCheck;
-use self::traffic::Meter;
-use vipd_config::{HealthConfig, InForce};
-use vipd_model::{Checkup, ServiceCounts};
+use self::traffic::TrafficMeter;
+use vipd_config::{ActiveConfig, HealthConfig};
+use vipd_model::{HealthSummary, ServiceCounts};
 use vipd_runtime::fault;
 use vipd_runtime::send_if_changed;
 
 /// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
 /// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
 /// assessment. Each failure reason names the check that produced it.
-pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
+pub fn spawn(config: &HealthConfig) -> watch::Receiver<HealthSummary> {
     spawn_with(config, watch::Sender::default())
 }
 
 /// `samples` gets the figures of each reading.
-fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> watch::Receiver<Checkup> {
+fn spawn_with(
+    config: &HealthConfig,
+    samples: watch::Sender<Option<ServiceCountsSample>>,
+) -> watch::Receiver<HealthSummary> {
     let mut checks = Vec::new();
     if let Some(path) = &config.haproxy_socket {
-        checks.push(Check::Socket(RuntimeSocket::new(path.clone(), config.timeout)));
+        checks.push(BuiltInCheck::Socket(RuntimeSocketCheck::new(path.clone(), config.timeout)));
     }
     if let Some(url) = &config.http {
-        checks.push(Check::Http(HttpCheck::new(url, config.timeout, config.is_fall_given)));
+        checks.push(BuiltInCheck::Http(HttpCheck::new(url, config.timeout, config.is_fall_given)));
     }
     for address in &config.tcp {
-        checks.push(Check::Tcp(TcpCheck::new(address, config.timeout, config.is_fall_given)));
+        checks.push(BuiltInCheck::Tcp(TcpCheck::new(address, config.timeout, config.is_fall_given)));
     }
-    let (tx, rx) = watch::channel(Checkup::default());
+    let (tx, rx) = watch::channel(HealthSummary::default());
     let tx = Arc::new(tx);
     if checks.is_empty() {
         // Keep the sender alive while there are receivers, because dropping it would wake them as if the health had
@@ -96,18 +99,19 @@ fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> 
         tokio::spawn(async move { tx.closed().await });
         return rx;
     }
-    let judge = Judge::new(config.rise, config.fall);
-    let unjudged = |_| Assessment { health: judge.assessment(), is_weak: false };
-    let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
+    let judge = HealthJudge::new(config.rise, config.fall);
+    let unjudged = |_| HealthAssessment { health: judge.assessment(), is_weak: false };
+    let board = HealthBoard::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
-        let meter = Meter::new(config.http.as_ref().map(|_| config.interval));
-        let poller = Poller::new(path.clone(), Reader::new(config.required_backends.clone(), meter));
+        let meter = TrafficMeter::new(config.http.as_ref().map(|_| config.interval));
+        let poller =
+            StatsPoller::new(path.clone(), StatsInterpreter::new(config.required_backends.clone(), meter));
         let is_due = Arc::clone(&reading_due);
         board.run_while_read(read_proxies(poller, board.clone(), is_due, samples));
     }
     for (place, check) in checks.into_iter().enumerate() {
-        let runner = Runner {
+        let runner = HealthCheckRunner {
             check,
             judge: judge.clone(),
             interval: config.interval,
@@ -126,10 +130,10 @@ fn spawn_with(config: &HealthConfig, samples: watch::Sender<Option<Sample>>) -> 
 ///
 /// `counts` gets the figures for `status`. They have a channel of their own, so that their changes do not wake the engine.
 pub fn follow(
-    mut config: watch::Receiver<InForce>,
+    mut config: watch::Receiver<ActiveConfig>,
     counts: watch::Sender<Option<ServiceCounts>>,
-    haproxy_ports: ReadPorts,
-) -> watch::Receiver<Checkup> {
+    haproxy_ports: HaproxyPortsReader,
+) -> watch::Receiver<HealthSummary> {
     let samples = watch::Sender::default();
     tokio::spawn(counts::publish(samples.subscribe(), config.clone(), counts, haproxy_ports));
     let mut wanted = config.borrow_and_update().config.health.clone();
@@ -189,56 +193,56 @@ const READING_GAP: Duration = Duration::from_millis(100);
 const NO_NEW_CONNECTIONS: &str = "http check: new connections get no answer although HAProxy is not full, as when a \
                                   firewall or a full conntrack table drops them";
 
-enum Check {
-    Socket(RuntimeSocket),
+enum BuiltInCheck {
+    Socket(RuntimeSocketCheck),
     Http(HttpCheck),
     Tcp(TcpCheck),
 }
 
-impl Check {
-    async fn probe(&mut self) -> Probe {
+impl BuiltInCheck {
+    async fn probe(&mut self) -> HealthProbeResult {
         match self {
-            Check::Socket(socket) => socket.probe().await,
-            Check::Http(http) => http.probe().await,
-            Check::Tcp(tcp) => tcp.probe().await,
+            BuiltInCheck::Socket(socket) => socket.probe().await,
+            BuiltInCheck::Http(http) => http.probe().await,
+            BuiltInCheck::Tcp(tcp) => tcp.probe().await,
         }
     }
 
     /// Waits until the check's held connection closes, which calls for an early probe. Never returns for a TCP check.
     async fn stirred(&mut self) {
         match self {
-            Check::Socket(socket) => socket.closed().await,
-            Check::Http(http) => http.closed().await,
-            Check::Tcp(_) => std::future::pending().await,
+            BuiltInCheck::Socket(socket) => socket.closed().await,
+            BuiltInCheck::Http(http) => http.closed().await,
+            BuiltInCheck::Tcp(_) => std::future::pending().await,
         }
     }
 
     /// `failing` is how long the check's assessment has been unhealthy.
-    fn assessment(&self, judge: &Judge, failing: Duration) -> Assessment {
+    fn assessment(&self, judge: &HealthJudge, failing: Duration) -> HealthAssessment {
         let health = judge.assessment();
         let is_weak = match self {
-            Check::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
-            Check::Http(_) => false,
+            BuiltInCheck::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
+            BuiltInCheck::Http(_) => false,
             // A pass is weak evidence, because the kernel accepts connections even for a frozen process.
-            Check::Tcp(_) => !health.is_unhealthy(),
+            BuiltInCheck::Tcp(_) => !health.is_unhealthy(),
         };
-        Assessment { health, is_weak }
+        HealthAssessment { health, is_weak }
     }
 }
 
 /// Runs one check for ever.
-struct Runner {
-    check: Check,
-    judge: Judge,
+struct HealthCheckRunner {
+    check: BuiltInCheck,
+    judge: HealthJudge,
     interval: Duration,
     timeout: Duration,
-    board: Board,
+    board: HealthBoard,
     /// The index of this check's entry in `board`.
     place: usize,
     reading_due: Arc<Notify>,
 }
 
-impl Runner {
+impl HealthCheckRunner {
     async fn run(mut self) {
         let mut gap_until = Instant::now();
         let mut failing_since = None;
@@ -246,18 +250,19 @@ impl Runner {
             let started = Instant::now();
             fault!(wait "health.probe");
             let probe = self.probe().await;
-            let busy = if let Probe::Busy(why) = &probe { Some(why.clone()) } else { None };
-            let liveness = Liveness::of(&self.check, &probe);
+            let busy = if let HealthProbeResult::Busy(why) = &probe { Some(why.clone()) } else { None };
+            let liveness = HaproxyLiveness::of(&self.check, &probe);
             self.judge.note(probe);
             failing_since = self.judge.assessment().is_unhealthy().then(|| failing_since.unwrap_or(started));
             let failing = failing_since.map_or_default(|since| since.elapsed());
             let (assessment, spread) =
                 (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
-            let has_lost_socket = matches!(self.check, Check::Socket(_)) && self.judge.is_dead();
-            let holds_connection = matches!(&self.check, Check::Http(http) if http.holds_connection());
-            let entry = Entry { assessment, spread, busy, liveness, has_lost_socket, holds_connection };
+            let has_lost_socket = matches!(self.check, BuiltInCheck::Socket(_)) && self.judge.is_dead();
+            let holds_connection = matches!(&self.check, BuiltInCheck::Http(http) if http.holds_connection());
+            let entry =
+                HealthBoardEntry { assessment, spread, busy, liveness, has_lost_socket, holds_connection };
             self.board.show(self.place, entry);
-            if let Check::Socket(socket) = &self.check {
+            if let BuiltInCheck::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
             // While counting failures towards `fall`, start the probes at most `timeout` apart. This yields an assessment
@@ -275,7 +280,7 @@ impl Runner {
 
     /// Runs one probe. If half the timeout passes without a response, HAProxy's load is read concurrently, so that the
     /// assessment does not have to wait for that reading.
-    async fn probe(&mut self) -> Probe {
+    async fn probe(&mut self) -> HealthProbeResult {
         let mut probing = pin!(self.check.probe());
         let probe = tokio::select! {
             probe = &mut probing => probe,
@@ -284,18 +289,19 @@ impl Runner {
                 probing.await
             }
         };
-        if matches!(probe, Probe::Rejected(_)) && !self.judge.assessment().is_unhealthy() {
+        if matches!(probe, HealthProbeResult::Rejected(_)) && !self.judge.assessment().is_unhealthy() {
             // Request a reading now, to learn whether a backend has just lost its servers.
             self.reading_due.notify_one();
         }
         match (probe, self.board.load()) {
-            (Probe::TimedOut(_) | Probe::Busy(_), Some(Load::Full(why) | Load::Throttled(why))) => {
-                Probe::Busy(why)
-            }
+            (
+                HealthProbeResult::TimedOut(_) | HealthProbeResult::Busy(_),
+                Some(HaproxyOverload::Full(why) | HaproxyOverload::Throttled(why)),
+            ) => HealthProbeResult::Busy(why),
             // Open connections work and new ones do not, yet HAProxy is idle. The cause cannot be load, so count this
             // as a failure. A full conntrack table has these symptoms.
-            (Probe::Busy(_), None) if self.board.was_idle_within(self.timeout + READING_GAP) => {
-                Probe::Rejected(NO_NEW_CONNECTIONS.to_owned())
+            (HealthProbeResult::Busy(_), None) if self.board.was_idle_within(self.timeout + READING_GAP) => {
+                HealthProbeResult::Rejected(NO_NEW_CONNECTIONS.to_owned())
             }
             (probe, _) => probe,
         }
@@ -303,10 +309,10 @@ impl Runner {
 }
 
 async fn read_proxies(
-    mut poller: Poller,
-    board: Board,
+    mut poller: StatsPoller,
+    board: HealthBoard,
     is_due: Arc<Notify>,
-    samples: watch::Sender<Option<Sample>>,
+    samples: watch::Sender<Option<ServiceCountsSample>>,
 ) {
     loop {
         let started = Instant::now();

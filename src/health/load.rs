@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::servers::Servers;
-use super::stat::{Info, Proxy, Usage};
-use vipd_model::NoSlot;
+use super::servers::ServerStatsTable;
+use super::stat::{LimitUsage, ProxyStats, ShowInfoResponse};
+use vipd_model::ExhaustedConnectionLimit;
 
 /// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
 /// HAProxy briefly has a free slot whenever a client disconnects.
@@ -21,7 +21,7 @@ const GLOBAL_RATES: [[&str; 3]; 3] = [
 
 /// The reason why HAProxy is delaying clients. The string names the HAProxy limit that has been reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Load {
+pub(super) enum HaproxyOverload {
     /// HAProxy or a frontend has reached its `maxconn`.
     Full(String),
     /// A rate limit or a backend's queue delays clients. In some deployments this is normal.
@@ -29,20 +29,24 @@ pub(super) enum Load {
 }
 
 /// Describes the first limit that is reached.
-pub(super) fn load(info: &Info<'_>, proxies: &[Proxy]) -> Option<Load> {
+pub(super) fn load(info: &ShowInfoResponse<'_>, proxies: &[ProxyStats]) -> Option<HaproxyOverload> {
     let full = global(info, &GLOBAL_LIMITS, REACHED_PERCENT)
         .or_else(|| frontend(proxies, |proxy| proxy.sessions, "maxconn"));
-    full.map(Load::Full).or_else(|| throttle(info, proxies).map(Load::Throttled))
+    full.map(HaproxyOverload::Full).or_else(|| throttle(info, proxies).map(HaproxyOverload::Throttled))
 }
 
-/// Describes the first rate limit or queue that delays clients. A single server's queue is no [`Load`], because it does not
+/// Describes the first rate limit or queue that delays clients. A single server's queue is no [`HaproxyOverload`], because it does not
 /// excuse a health check that times out.
-pub(super) fn delay(info: &Info<'_>, proxies: &[Proxy], servers: Option<&Servers>) -> Option<String> {
+pub(super) fn delay(
+    info: &ShowInfoResponse<'_>,
+    proxies: &[ProxyStats],
+    servers: Option<&ServerStatsTable>,
+) -> Option<String> {
     throttle(info, proxies)
         .or_else(|| Some(format!("{} has reached its maxconn", servers?.first_queue.as_ref()?)))
 }
 
-fn throttle(info: &Info<'_>, proxies: &[Proxy]) -> Option<String> {
+fn throttle(info: &ShowInfoResponse<'_>, proxies: &[ProxyStats]) -> Option<String> {
     let queue = || {
         let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
         Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
@@ -52,22 +56,25 @@ fn throttle(info: &Info<'_>, proxies: &[Proxy]) -> Option<String> {
         .or_else(queue)
 }
 
-fn frontend(proxies: &[Proxy], usage: fn(&Proxy) -> Usage, setting: &str) -> Option<String> {
+fn frontend(proxies: &[ProxyStats], usage: fn(&ProxyStats) -> LimitUsage, setting: &str) -> Option<String> {
     let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
     let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
     Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
 }
 
 /// The limits on connections that are used up completely.
-pub(super) fn used_up(info: &Info<'_>, proxies: &[Proxy]) -> BTreeSet<NoSlot> {
+pub(super) fn used_up(
+    info: &ShowInfoResponse<'_>,
+    proxies: &[ProxyStats],
+) -> BTreeSet<ExhaustedConnectionLimit> {
     let full = proxies.iter().filter(|proxy| proxy.is_frontend && proxy.sessions.reached(100).is_some());
-    let frontends = full.map(|proxy| NoSlot::Frontend(proxy.name.clone()));
-    frontends.chain(global(info, &GLOBAL_LIMITS, 100).map(|_| NoSlot::Anywhere)).collect()
+    let frontends = full.map(|proxy| ExhaustedConnectionLimit::Frontend(proxy.name.clone()));
+    frontends.chain(global(info, &GLOBAL_LIMITS, 100).map(|_| ExhaustedConnectionLimit::Anywhere)).collect()
 }
 
-fn global(info: &Info<'_>, limits: &[[&str; 3]], percent: u64) -> Option<String> {
+fn global(info: &ShowInfoResponse<'_>, limits: &[[&str; 3]], percent: u64) -> Option<String> {
     limits.iter().find_map(|[used, limit, setting]| {
-        let limit = Usage { used: info.number(used), limit: info.number(limit) }.reached(percent)?;
+        let limit = LimitUsage { used: info.number(used), limit: info.number(limit) }.reached(percent)?;
         Some(format!("it has reached its global {setting} of {limit}"))
     })
 }

@@ -8,16 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-use super::counts::Sample;
-use super::first_checks::{self, Evidence, FIRST_CHECKS, Pending, Restored};
-use super::load::{self, Load};
+use super::counts::ServiceCountsSample;
+use super::first_checks::{self, BackendUpEvidence, FIRST_CHECKS, RestoredBackendTracker, UncheckedBackends};
+use super::load::{self, HaproxyOverload};
 use super::query;
-use super::servers::Servers;
-use super::stat::{Info, Overview, OverviewParser, Proxy};
-use super::traffic::{self, Meter};
+use super::servers::ServerStatsTable;
+use super::stat::{ProxyStats, ShowInfoResponse, StatsOverview, StatsOverviewParser};
+use super::traffic::{self, TrafficMeter};
 use vipd_config::HealthConfig;
-use vipd_model::{Backends, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX};
-use vipd_runtime::background::Worker;
+use vipd_model::{
+    BackendCounters, BackendStates, ExhaustedConnectionLimit, ProxyStates, REQUIRED_BACKENDS_MAX,
+};
+use vipd_runtime::background::BackgroundWorker;
 
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;
@@ -29,52 +31,52 @@ const NAMED_MAX: usize = 3;
 /// them.
 const COUNTERS_MAX: usize = 64;
 
-/// The maximum number of names in [`Backends::others_down`], because every report carries them.
+/// The maximum number of names in [`BackendStates::others_down`], because every report carries them.
 const OTHERS_DOWN_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Reading {
-    pub load: Option<Load>,
+pub(super) struct HaproxyReading {
+    pub load: Option<HaproxyOverload>,
     /// See [`vipd_model::Checkup::delay`].
     pub delay: Option<String>,
-    pub no_slot: BTreeSet<NoSlot>,
+    pub no_slot: BTreeSet<ExhaustedConnectionLimit>,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
-    pub down: ProxiesDown,
+    pub down: ProxyStates,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
     /// This goes to `status`, and never into a [`vipd_model::Checkup`].
-    pub sample: Sample,
+    pub sample: ServiceCountsSample,
 }
 
 /// Reads the state of one HAProxy, across its reloads.
-pub(super) struct Reader {
+pub(super) struct StatsInterpreter {
     /// `health.required_backends`
     required: BTreeSet<String>,
-    known: BTreeMap<String, KnownState>,
+    known: BTreeMap<String, KnownBackendState>,
     /// The required backends whose servers are all backups, so that they have lost no active one. This outlasts a reload, because a
     /// large table of servers arrives only after the first readings.
     with_only_backups: BTreeSet<String>,
-    meter: Meter,
-    restored: Restored,
+    meter: TrafficMeter,
+    restored: RestoredBackendTracker,
 }
 
 /// The last state that a process has shown for a backend on its own evidence.
 #[derive(Clone, Copy)]
-struct KnownState {
+struct KnownBackendState {
     is_down: bool,
     at: Instant,
     pid: u64,
 }
 
-impl Reader {
-    pub(super) fn new(required: BTreeSet<String>, meter: Meter) -> Self {
+impl StatsInterpreter {
+    pub(super) fn new(required: BTreeSet<String>, meter: TrafficMeter) -> Self {
         Self {
             required,
             known: BTreeMap::new(),
             with_only_backups: BTreeSet::new(),
             meter,
-            restored: Restored::default(),
+            restored: RestoredBackendTracker::default(),
         }
     }
 
@@ -84,10 +86,11 @@ impl Reader {
     }
 
     /// The list of servers may be large, so it is read only when it matters.
-    pub(super) fn needs_servers(&self, now: Instant, overview: &Overview) -> bool {
-        let lacks_active_servers =
-            |proxy: &Proxy| (proxy.is_on_backups || proxy.is_down) && self.required.contains(&proxy.name);
-        let may_have_queue = |proxy: &Proxy| proxy.has_queued_lately && proxy.sessions.used > 0;
+    pub(super) fn needs_servers(&self, now: Instant, overview: &StatsOverview) -> bool {
+        let lacks_active_servers = |proxy: &ProxyStats| {
+            (proxy.is_on_backups || proxy.is_down) && self.required.contains(&proxy.name)
+        };
+        let may_have_queue = |proxy: &ProxyStats| proxy.has_queued_lately && proxy.sessions.used > 0;
         first_checks::is_new(&overview.info())
             || has_server(&overview.proxies) == Some(false)
             || overview.proxies.iter().any(|proxy| lacks_active_servers(proxy) || may_have_queue(proxy))
@@ -95,7 +98,12 @@ impl Reader {
     }
 
     /// Adds to the traffic that the next readings show. `servers` have to be of the same moment as `overview`.
-    pub(super) fn measure(&mut self, at: Instant, overview: &Overview, servers: Option<&Servers>) {
+    pub(super) fn measure(
+        &mut self,
+        at: Instant,
+        overview: &StatsOverview,
+        servers: Option<&ServerStatsTable>,
+    ) {
         self.meter.add(at, overview.info().number("Pid"), &overview.proxies, servers);
     }
 
@@ -103,20 +111,20 @@ impl Reader {
     pub(super) fn interpret(
         &mut self,
         now: Instant,
-        overview: Overview,
-        servers: Option<&Servers>,
-    ) -> Reading {
+        overview: StatsOverview,
+        servers: Option<&ServerStatsTable>,
+    ) -> HaproxyReading {
         self.note_backups(&overview, servers);
-        let pending = Pending::of(&overview, servers);
-        let Overview { info, mut proxies } = overview;
-        let info = &Info(&info);
+        let pending = UncheckedBackends::of(&overview, servers);
+        let StatsOverview { info, mut proxies } = overview;
+        let info = &ShowInfoResponse(&info);
         let (load, no_slot) = (load::load(info, &proxies), load::used_up(info, &proxies));
         let delay = load::delay(info, &proxies, servers);
         let is_shown = |name: &str| self.required.contains(name) && !pending.unchecked.contains(name);
-        let sample = Sample::of(info, &proxies, servers, is_shown);
+        let sample = ServiceCountsSample::of(info, &proxies, servers, is_shown);
         let unknown = self.bridge_first_checks(now, info.number("Pid"), &pending, &mut proxies);
         let watched = self.watched(&pending.evidence);
-        let table = Table {
+        let table = ProxyStatsView {
             proxies: &proxies,
             servers,
             required: &self.required,
@@ -124,12 +132,12 @@ impl Reader {
             unchecked: &pending.unchecked,
             unknown,
         };
-        let mut down = ProxiesDown { traffic: self.meter.traffic(), ..table.down() };
-        let unchecked = watched.iter().filter(|(_, evidence)| *evidence == Evidence::None);
+        let mut down = ProxyStates { traffic: self.meter.traffic(), ..table.down() };
+        let unchecked = watched.iter().filter(|(_, evidence)| *evidence == BackendUpEvidence::None);
         down.backends.unchecked = unchecked.map(|(name, _)| (*name).to_owned()).collect();
         let seen_at = servers.map_or(now, |servers| servers.asked_at);
         down.backends.restored = self.restored.on_reading(seen_at, info.number("Pid"), &watched);
-        Reading {
+        HaproxyReading {
             load,
             delay,
             no_slot,
@@ -140,7 +148,7 @@ impl Reader {
         }
     }
 
-    fn note_backups(&mut self, overview: &Overview, servers: Option<&Servers>) {
+    fn note_backups(&mut self, overview: &StatsOverview, servers: Option<&ServerStatsTable>) {
         for backend in overview.backends().filter(|backend| self.required.contains(&backend.name)) {
             let summary = servers.and_then(|servers| servers.of(&backend.name)).unwrap_or_default();
             if summary.has_active_server || (backend.has_usable_server() && !backend.is_on_backups) {
@@ -153,7 +161,10 @@ impl Reader {
 
     /// Returns the evidence of the required backends. If none is required, any one backend keeps the clients on this member,
     /// so only the one with the best evidence matters.
-    fn watched<'a>(&self, evidence: &'a BTreeMap<String, Evidence>) -> Vec<(&'a str, Evidence)> {
+    fn watched<'a>(
+        &self,
+        evidence: &'a BTreeMap<String, BackendUpEvidence>,
+    ) -> Vec<(&'a str, BackendUpEvidence)> {
         let all = evidence.iter().map(|(name, evidence)| (name.as_str(), *evidence));
         if self.required.is_empty() {
             all.max_by_key(|(_, evidence)| *evidence).into_iter().collect()
@@ -169,8 +180,8 @@ impl Reader {
         &mut self,
         now: Instant,
         pid: u64,
-        pending: &Pending,
-        proxies: &mut Vec<Proxy>,
+        pending: &UncheckedBackends,
+        proxies: &mut Vec<ProxyStats>,
     ) -> BTreeSet<String> {
         let (mut before, mut unknown) = (std::mem::take(&mut self.known), BTreeSet::new());
         for backend in proxies.iter_mut().filter(|proxy| !proxy.is_frontend) {
@@ -187,7 +198,7 @@ impl Reader {
                 // The backend is down now, but that says nothing about the servers that DNS is going to name.
                 earlier
             } else {
-                Some(KnownState { is_down: backend.is_down, at: now, pid })
+                Some(KnownBackendState { is_down: backend.is_down, at: now, pid })
             };
             self.known.extend(known.map(|known| (backend.name.clone(), known)));
         }
@@ -196,15 +207,15 @@ impl Reader {
     }
 }
 
-/// See [`Backends::has_server`].
-fn has_server(proxies: &[Proxy]) -> Option<bool> {
-    proxies.iter().filter(|proxy| proxy.has_servers).map(Proxy::works).max()
+/// See [`BackendStates::has_server`].
+fn has_server(proxies: &[ProxyStats]) -> Option<bool> {
+    proxies.iter().filter(|proxy| proxy.has_servers).map(ProxyStats::works).max()
 }
 
 /// What one reading shows of the frontends and backends.
-struct Table<'a> {
-    proxies: &'a [Proxy],
-    servers: Option<&'a Servers>,
+struct ProxyStatsView<'a> {
+    proxies: &'a [ProxyStats],
+    servers: Option<&'a ServerStatsTable>,
     required: &'a BTreeSet<String>,
     with_only_backups: &'a BTreeSet<String>,
     unchecked: &'a BTreeSet<String>,
@@ -212,9 +223,9 @@ struct Table<'a> {
     unknown: BTreeSet<String>,
 }
 
-impl Table<'_> {
-    fn down(&self) -> ProxiesDown {
-        let mut down: Vec<&Proxy> = self.proxies.iter().filter(|proxy| !proxy.works()).collect();
+impl ProxyStatsView<'_> {
+    fn down(&self) -> ProxyStates {
+        let mut down: Vec<&ProxyStats> = self.proxies.iter().filter(|proxy| !proxy.works()).collect();
         // The reason of a move has to name its cause, so the required proxies come first.
         down.sort_by_key(|proxy| !self.required.contains(&proxy.name));
         let has_disabled_frontend = down.iter().any(|proxy| proxy.is_frontend);
@@ -225,7 +236,7 @@ impl Table<'_> {
         if down.len() > NAMED_MAX {
             named.push(format!("and {} more are down", down.len() - NAMED_MAX));
         }
-        ProxiesDown {
+        ProxyStates {
             count: u32::try_from(down.len()).unwrap_or(u32::MAX),
             is_total: (has_disabled_frontend && !has_open_frontend) || are_all_backends_down,
             are_all_servers_down: are_all_backends_down && !self.may_have_server_up(),
@@ -244,13 +255,13 @@ impl Table<'_> {
         servers.by_backend().any(|(name, summary)| summary.has_server_up && !unpublished.contains(name))
     }
 
-    fn backends(&self) -> Backends {
+    fn backends(&self) -> BackendStates {
         let has_server = has_server(self.proxies).filter(|works| *works || self.unknown.is_empty());
-        let mut backends = Backends {
+        let mut backends = BackendStates {
             has_server,
             are_some_unknown: !self.unknown.is_empty(),
             others_down: self.others_down(),
-            ..Backends::default()
+            ..BackendStates::default()
         };
         for name in self.required {
             // A `listen` section has two rows, and is down if either is.
@@ -296,7 +307,7 @@ impl Table<'_> {
     }
 
     /// The counters of the required backends, and the highest of the other backends that do not work.
-    fn counters(&self) -> BTreeMap<String, Counters> {
+    fn counters(&self) -> BTreeMap<String, BackendCounters> {
         let backends = self.proxies.iter().filter(|proxy| !proxy.is_frontend);
         let (required, mut others): (Vec<_>, Vec<_>) =
             backends.partition(|backend| self.required.contains(&backend.name));
@@ -306,11 +317,11 @@ impl Table<'_> {
         counted.map(|backend| (backend.name.clone(), self.counters_of(backend))).collect()
     }
 
-    fn counters_of(&self, backend: &Proxy) -> Counters {
+    fn counters_of(&self, backend: &ProxyStats) -> BackendCounters {
         let frontend = self.proxies.iter().find(|row| row.is_frontend && row.name == backend.name);
         let servers = self.servers.and_then(|servers| servers.of(&backend.name)).unwrap_or_default();
         let (answered, failed) = traffic::outcomes(backend);
-        Counters {
+        BackendCounters {
             requests: backend.counts.sessions,
             turned_away: backend.counts.turned_away,
             failed,
@@ -320,7 +331,7 @@ impl Table<'_> {
         }
     }
 
-    fn why_down(&self, proxy: &Proxy) -> String {
+    fn why_down(&self, proxy: &ProxyStats) -> String {
         let name = proxy.shown_name();
         if proxy.is_frontend {
             format!("frontend {name} is disabled")
@@ -340,16 +351,20 @@ pub async fn propose_backends(config: &HealthConfig) -> Option<Vec<String>> {
     if config.are_backends_given || !config.reads_backends() {
         return None;
     }
-    let worker = Worker::default();
-    let outcome =
-        query::ask(config.haproxy_socket.as_deref()?, Overview::COMMANDS, &worker, OverviewParser::default)
-            .await;
+    let worker = BackgroundWorker::default();
+    let outcome = query::ask(
+        config.haproxy_socket.as_deref()?,
+        StatsOverview::COMMANDS,
+        &worker,
+        StatsOverviewParser::default,
+    )
+    .await;
     let overview = outcome.parsed?;
     query::evaluate(outcome.bytes, &worker, move || proposal(&overview.proxies)).await?
 }
 
 /// A single backend needs no name, because clients leave an HAProxy that has no working backend.
-fn proposal(proxies: &[Proxy]) -> Option<Vec<String>> {
+fn proposal(proxies: &[ProxyStats]) -> Option<Vec<String>> {
     let backends = || proxies.iter().filter(|proxy| proxy.has_servers);
     // A `listen` section has two rows, and is down if either is.
     let down: BTreeSet<&str> =

@@ -12,8 +12,8 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::stat::{Info, InfoParser, Parser, parse};
-use vipd_runtime::background::Worker;
+use super::stat::{ShowInfoParser, ShowInfoResponse, SocketResponseParser, parse};
+use vipd_runtime::background::BackgroundWorker;
 
 /// The maximum size of a response. A server's row has 250 to 500 bytes.
 pub(super) const RESPONSE_MAX: usize = 128 << 20;
@@ -33,13 +33,13 @@ const QUEUED_CHUNKS_MAX: usize = 16;
 const BYTES_PER_SECOND: u32 = 8 << 20;
 
 /// What has become of a query.
-pub(super) struct Outcome<T> {
+pub(super) struct SocketQueryOutcome<T> {
     /// `None` unless the whole response has arrived in time, and makes sense.
     pub parsed: Option<T>,
     pub bytes: usize,
 }
 
-impl<T> Outcome<T> {
+impl<T> SocketQueryOutcome<T> {
     pub(super) fn is_too_large(&self) -> bool {
         self.bytes > RESPONSE_MAX
     }
@@ -51,25 +51,25 @@ impl<T> Outcome<T> {
 }
 
 /// `worker` parses the response if it is large.
-pub(super) async fn ask<P: Parser>(
+pub(super) async fn ask<P: SocketResponseParser>(
     path: &Path,
     commands: &[u8],
-    worker: &Worker,
+    worker: &BackgroundWorker,
     new_parser: impl FnOnce() -> P + Send + 'static,
-) -> Outcome<P::Output> {
-    match Response::begin(path, commands).await {
+) -> SocketQueryOutcome<P::Output> {
+    match SocketQueryResponse::begin(path, commands).await {
         Some(response) => response.parse(worker, new_parser).await,
-        None => Outcome { parsed: None, bytes: 0 },
+        None => SocketQueryOutcome { parsed: None, bytes: 0 },
     }
 }
 
 /// All of a small response, or the beginning of a large one.
-pub(super) struct Response {
+pub(super) struct SocketQueryResponse {
     head: Vec<u8>,
-    rest: Connection,
+    rest: SocketQueryConnection,
 }
 
-impl Response {
+impl SocketQueryResponse {
     /// Returns within [`TIMEOUT`].
     pub(super) async fn begin(path: &Path, commands: &[u8]) -> Option<Self> {
         let began = Instant::now();
@@ -78,7 +78,7 @@ impl Response {
             stream.write_all(commands).await.map(|()| stream)
         };
         let stream = timeout_at(began + TIMEOUT, send).await.ok()?.ok()?;
-        let mut rest = Connection { stream, began, bytes: 0 };
+        let mut rest = SocketQueryConnection { stream, began, bytes: 0 };
         let head = rest.receive(Vec::with_capacity(16 << 10), SMALL_RESPONSE).await?;
         Some(Self { head, rest })
     }
@@ -87,31 +87,31 @@ impl Response {
         self.head.len() < SMALL_RESPONSE
     }
 
-    pub(super) async fn parse<P: Parser>(
+    pub(super) async fn parse<P: SocketResponseParser>(
         self,
-        worker: &Worker,
+        worker: &BackgroundWorker,
         new_parser: impl FnOnce() -> P + Send + 'static,
-    ) -> Outcome<P::Output> {
+    ) -> SocketQueryOutcome<P::Output> {
         if self.is_small() {
-            return Outcome { parsed: parse([&self.head], new_parser()), bytes: self.head.len() };
+            return SocketQueryOutcome { parsed: parse([&self.head], new_parser()), bytes: self.head.len() };
         }
         let Self { head, mut rest } = self;
         let (queue, mut queued) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let chunks = iter::once(head).chain(iter::from_fn(move || queued.blocking_recv()));
         let (parsed, end) =
             tokio::join!(worker.run(move || parse(chunks, new_parser())), rest.forward(queue));
-        Outcome { parsed: end.and(parsed.flatten()), bytes: rest.bytes }
+        SocketQueryOutcome { parsed: end.and(parsed.flatten()), bytes: rest.bytes }
     }
 }
 
-struct Connection {
+struct SocketQueryConnection {
     stream: UnixStream,
     /// When the query began, plus the time for which the parser has held it up.
     began: Instant,
     bytes: usize,
 }
 
-impl Connection {
+impl SocketQueryConnection {
     /// Fills `buffer` until it has `size` bytes, or the response ends.
     async fn receive(&mut self, mut buffer: Vec<u8>, size: usize) -> Option<Vec<u8>> {
         while buffer.len() < size {
@@ -144,7 +144,7 @@ impl Connection {
 /// Runs `work` on what a response of so many `bytes` has said, with the priority that its parser had.
 pub(super) async fn evaluate<T: Send + 'static>(
     bytes: usize,
-    worker: &Worker,
+    worker: &BackgroundWorker,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     if bytes < SMALL_RESPONSE { Some(work()) } else { worker.run(work).await }
@@ -152,19 +152,21 @@ pub(super) async fn evaluate<T: Send + 'static>(
 
 /// Why vipd does not know when HAProxy has started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum UnknownStart {
+pub enum HaproxyUptimeError {
     NoResponse,
     /// HAProxy reports it since version 2.4.
     NotReported,
 }
 
 /// Returns when the process that listens on the runtime socket `path` has started.
-pub async fn start_time(path: &Path) -> Result<SystemTime, UnknownStart> {
-    let info = ask(path, b"show info float\n", &Worker::default(), InfoParser::default).await;
-    let info = info.parsed.ok_or(UnknownStart::NoResponse)?;
-    let seconds = Info(&info).text("Start_time_sec").and_then(|seconds| seconds.parse().ok());
+pub async fn start_time(path: &Path) -> Result<SystemTime, HaproxyUptimeError> {
+    let info = ask(path, b"show info float\n", &BackgroundWorker::default(), ShowInfoParser::default).await;
+    let info = info.parsed.ok_or(HaproxyUptimeError::NoResponse)?;
+    let seconds = ShowInfoResponse(&info).text("Start_time_sec").and_then(|seconds| seconds.parse().ok());
     let since_epoch = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    since_epoch.and_then(|time| SystemTime::UNIX_EPOCH.checked_add(time)).ok_or(UnknownStart::NotReported)
+    since_epoch
+        .and_then(|time| SystemTime::UNIX_EPOCH.checked_add(time))
+        .ok_or(HaproxyUptimeError::NotReported)
 }
 
 #[cfg(test)]
@@ -176,7 +178,7 @@ mod tests {
 
     struct ByteCount(Arc<AtomicUsize>);
 
-    impl Parser for ByteCount {
+    impl SocketResponseParser for ByteCount {
         type Output = usize;
 
         fn on_line(&mut self, line: &str) {
@@ -205,7 +207,7 @@ mod tests {
             }
         };
         let parser = ByteCount(Arc::clone(&parsed));
-        let worker = Worker::default();
+        let worker = BackgroundWorker::default();
         let ((), outcome) = tokio::join!(haproxy, ask(&path, b"\n", &worker, || parser));
         assert_eq!(outcome.parsed, Some(20 * megabyte.len()));
     }

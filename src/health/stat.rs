@@ -4,7 +4,7 @@
 const NAME_MAX: usize = 48;
 
 /// Takes a response line by line.
-pub(super) trait Parser {
+pub(super) trait SocketResponseParser {
     type Output: Send + 'static;
 
     fn on_line(&mut self, line: &str);
@@ -14,7 +14,7 @@ pub(super) trait Parser {
 }
 
 /// Passes each complete line of a response to `parser`. A chunk may end anywhere.
-pub(super) fn parse<P: Parser>(
+pub(super) fn parse<P: SocketResponseParser>(
     chunks: impl IntoIterator<Item: AsRef<[u8]>>,
     mut parser: P,
 ) -> Option<P::Output> {
@@ -35,12 +35,12 @@ pub(super) fn parse<P: Parser>(
 
 /// Collects the response to `show info`.
 #[derive(Default)]
-pub(super) struct InfoParser {
+pub(super) struct ShowInfoParser {
     text: String,
     is_complete: bool,
 }
 
-impl Parser for InfoParser {
+impl SocketResponseParser for ShowInfoParser {
     type Output = String;
 
     fn on_line(&mut self, line: &str) {
@@ -57,57 +57,61 @@ impl Parser for InfoParser {
 
 /// What a running process says about itself, its frontends and its backends.
 #[derive(Clone)]
-pub(super) struct Overview {
+pub(super) struct StatsOverview {
     pub info: String,
-    pub proxies: Vec<Proxy>,
+    pub proxies: Vec<ProxyStats>,
 }
 
-impl Overview {
+impl StatsOverview {
     /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
     /// not servers (management guide, section 9.3).
     pub(super) const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 
-    pub(super) fn info(&self) -> Info<'_> {
-        Info(&self.info)
+    pub(super) fn info(&self) -> ShowInfoResponse<'_> {
+        ShowInfoResponse(&self.info)
     }
 
-    pub(super) fn backends(&self) -> impl Iterator<Item = &Proxy> {
+    pub(super) fn backends(&self) -> impl Iterator<Item = &ProxyStats> {
         self.proxies.iter().filter(|proxy| !proxy.is_frontend)
     }
 }
 
 /// Parses the responses to `show info` and `show stat`. A process that is stopping has no overview.
-pub(super) struct OverviewParser {
-    info: InfoParser,
-    table: CsvTable<{ Proxy::COLUMNS.len() }>,
-    proxies: Vec<Proxy>,
+pub(super) struct StatsOverviewParser {
+    info: ShowInfoParser,
+    table: StatsCsvParser<{ ProxyStats::COLUMNS.len() }>,
+    proxies: Vec<ProxyStats>,
 }
 
-impl Default for OverviewParser {
+impl Default for StatsOverviewParser {
     fn default() -> Self {
-        Self { info: InfoParser::default(), table: CsvTable::new(Proxy::COLUMNS), proxies: Vec::new() }
+        Self {
+            info: ShowInfoParser::default(),
+            table: StatsCsvParser::new(ProxyStats::COLUMNS),
+            proxies: Vec::new(),
+        }
     }
 }
 
-impl Parser for OverviewParser {
-    type Output = Overview;
+impl SocketResponseParser for StatsOverviewParser {
+    type Output = StatsOverview;
 
     fn on_line(&mut self, line: &str) {
         if self.info.is_complete {
-            self.proxies.extend(self.table.row(line).and_then(Proxy::of_row));
+            self.proxies.extend(self.table.row(line).and_then(ProxyStats::of_row));
         } else {
             self.info.on_line(line);
         }
     }
 
-    fn finish(self) -> Option<Overview> {
-        let overview = Overview { info: self.info.finish()?, proxies: self.proxies };
+    fn finish(self) -> Option<StatsOverview> {
+        let overview = StatsOverview { info: self.info.finish()?, proxies: self.proxies };
         (self.table.is_complete() && overview.info().number("Stopping") == 0).then_some(overview)
     }
 }
 
 /// Picks `N` columns from the lines of a response to `show stat`.
-pub(super) enum CsvTable<const N: usize> {
+pub(super) enum StatsCsvParser<const N: usize> {
     /// The next line is the header, and these are the names of the columns.
     Header([&'static str; N]),
     /// The columns are among the first `width` of a row.
@@ -119,7 +123,7 @@ pub(super) enum CsvTable<const N: usize> {
     Invalid,
 }
 
-impl<const N: usize> CsvTable<N> {
+impl<const N: usize> StatsCsvParser<N> {
     pub(super) fn new(columns: [&'static str; N]) -> Self {
         Self::Header(columns)
     }
@@ -163,9 +167,9 @@ pub(super) fn sum(counts: impl IntoIterator<Item = u64>) -> u64 {
 }
 
 /// The response to `show info`.
-pub(super) struct Info<'a>(pub &'a str);
+pub(super) struct ShowInfoResponse<'a>(pub &'a str);
 
-impl Info<'_> {
+impl ShowInfoResponse<'_> {
     /// Returns HAProxy's PID. Returns `None` if `nbproc` is above 1, because several processes then share the socket by
     /// design.
     pub(super) fn process(&self) -> Option<u32> {
@@ -188,13 +192,13 @@ impl Info<'_> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Usage {
+pub(super) struct LimitUsage {
     pub used: u64,
     /// 0 if there is no limit.
     pub limit: u64,
 }
 
-impl Usage {
+impl LimitUsage {
     /// The limit, if at least `percent` of it are used.
     pub(super) fn reached(self, percent: u64) -> Option<u64> {
         let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(percent);
@@ -204,7 +208,7 @@ impl Usage {
 
 /// A frontend or a backend. A `listen` section appears as both a frontend and a backend.
 #[derive(Clone)]
-pub(super) struct Proxy {
+pub(super) struct ProxyStats {
     pub name: String,
     /// The number by which `show stat` selects this proxy.
     pub id: u64,
@@ -219,16 +223,16 @@ pub(super) struct Proxy {
     pub is_on_backups: bool,
     /// The active and backup servers that take requests.
     pub servers_up: u64,
-    pub sessions: Usage,
-    pub rate: Usage,
+    pub sessions: LimitUsage,
+    pub rate: LimitUsage,
     pub queued: u64,
     /// Some of the backend's last thousand requests have waited in a queue, which may have been a server's own.
     pub has_queued_lately: bool,
     pub is_http: bool,
-    pub counts: Counts,
+    pub counts: ProxyCounters,
 }
 
-impl Proxy {
+impl ProxyStats {
     #[rustfmt::skip]
     pub(super) const COLUMNS: [&'static str; 29] = [
         "pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck",
@@ -251,12 +255,12 @@ impl Proxy {
             has_servers: kind == "BACKEND" && (active > 0 || backups > 0 || is_down),
             is_on_backups: active == 0 && backups > 0,
             servers_up: sum([active, backups]),
-            sessions: Usage { used: sessions, limit: sessions_limit },
-            rate: Usage { used: rate, limit: rate_limit },
+            sessions: LimitUsage { used: sessions, limit: sessions_limit },
+            rate: LimitUsage { used: rate, limit: rate_limit },
             queued,
             has_queued_lately: number(queue_time) > 0,
             is_http: mode == "http",
-            counts: Counts::of_cells(counts),
+            counts: ProxyCounters::of_cells(counts),
         })
     }
 
@@ -281,7 +285,7 @@ pub(super) fn shown(name: &str) -> String {
 
 /// The counters of a frontend or a backend. HAProxy counts a request when it arrives, and its response when that ends.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Counts {
+pub(super) struct ProxyCounters {
     /// The requests that have reached no server.
     pub turned_away: u64,
     /// A frontend's connections, or a backend's requests.
@@ -305,7 +309,7 @@ pub(super) struct Counts {
     pub bytes_out: u64,
 }
 
-impl Counts {
+impl ProxyCounters {
     fn of_cells([turned_away, sessions, http_requests, cells @ ..]: [u64; 16]) -> Self {
         let [of_100, of_200, of_300, client_errors, of_500, other, cells @ ..] = cells;
         let [invalid, denied_requests, dcon, dses, intercepted, aborts, bytes_out] = cells;
@@ -359,7 +363,7 @@ impl Counts {
 
 /// Where the result of a server's latest check comes from. A `server-state-file` has no code, duration or description.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum CheckResultOrigin {
     ThisProcess,
     /// A check of HTTP would have left a code or a description.
     StateFile,
@@ -367,7 +371,7 @@ pub(super) enum Origin {
     Unknown,
 }
 
-pub(super) struct Server<'a> {
+pub(super) struct ServerStats<'a> {
     pub backend: &'a str,
     pub name: &'a str,
     /// The backend and the name of the server whose state this one follows (`track`).
@@ -378,7 +382,7 @@ pub(super) struct Server<'a> {
     /// The server is waiting for the result of its first check. HAProxy shows it as up meanwhile.
     pub is_unchecked: bool,
     pub is_being_checked: bool,
-    pub result: Origin,
+    pub result: CheckResultOrigin,
     /// The server has failed its latest check, but not yet enough checks to be down.
     pub is_falling: bool,
     /// The seconds since the server's state has last changed.
@@ -391,7 +395,7 @@ pub(super) struct Server<'a> {
     pub successes: u64,
 }
 
-impl<'a> Server<'a> {
+impl<'a> ServerStats<'a> {
     #[rustfmt::skip]
     pub(super) const COLUMNS: [&'static str; 14] = [
         "pxname", "status", "bck", "check_status", "svname", "tracked", "qcur", "lastchg",
@@ -411,11 +415,11 @@ impl<'a> Server<'a> {
             is_unchecked: result == "INI",
             is_being_checked: result != check,
             result: if number(code) > 0 || number(duration) > 0 || !description.is_empty() {
-                Origin::ThisProcess
+                CheckResultOrigin::ThisProcess
             } else if result.starts_with("L7OK") {
-                Origin::StateFile
+                CheckResultOrigin::StateFile
             } else {
-                Origin::Unknown
+                CheckResultOrigin::Unknown
             },
             is_falling: status.starts_with("UP") && status.contains('/'),
             unchanged_for: number(last_change),

@@ -10,7 +10,7 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 use super::AGAIN_AFTER;
-use super::judge::Probe;
+use super::judge::HealthProbeResult;
 use vipd_net::ports::half_handshake;
 
 pub(super) struct TcpCheck {
@@ -27,17 +27,18 @@ impl TcpCheck {
         Self { address: address.to_owned(), timeout, counts_each }
     }
 
-    pub(super) async fn probe(&self) -> Probe {
+    pub(super) async fn probe(&self) -> HealthProbeResult {
         let reason = |what: String| format!("tcp check {}: {what}", self.address);
         match timeout(self.timeout, self.connect()).await {
-            Ok(Ok(())) => Probe::Passed,
+            Ok(Ok(())) => HealthProbeResult::Passed,
             Ok(Err(error)) if self.proves_death(&error) => {
-                Probe::Refused(reason(format!("connecting failed: {error}")))
+                HealthProbeResult::Refused(reason(format!("connecting failed: {error}")))
             }
-            Ok(Err(error)) => Probe::Failed(reason(format!("connecting failed: {error}"))),
-            Err(_elapsed) => {
-                Probe::TimedOut(reason(format!("no connection within {} ms", self.timeout.as_millis())))
-            }
+            Ok(Err(error)) => HealthProbeResult::Failed(reason(format!("connecting failed: {error}"))),
+            Err(_elapsed) => HealthProbeResult::TimedOut(reason(format!(
+                "no connection within {} ms",
+                self.timeout.as_millis()
+            ))),
         }
     }
 
@@ -80,11 +81,11 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let check = TcpCheck::new(&format!("localhost:{}", address.port()), Duration::from_secs(5), false);
-        assert_matches!(check.probe().await, Probe::Passed);
+        assert_matches!(check.probe().await, HealthProbeResult::Passed);
         // If the check had left a connection in the accept queue, it would come before this one.
         let client = std::net::TcpStream::connect(address).unwrap();
         assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
         drop(listener);
-        assert_matches!(check.probe().await, Probe::Refused(_));
+        assert_matches!(check.probe().await, HealthProbeResult::Refused(_));
     }
 }

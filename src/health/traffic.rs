@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::servers::Servers;
-use super::stat::{Counts, Proxy, sum};
-use vipd_model::Traffic;
+use super::servers::ServerStatsTable;
+use super::stat::{ProxyCounters, ProxyStats, sum};
+use vipd_model::FrontendCounters;
 
 /// The maximum number of frontends whose traffic is passed on, because each health check copies it.
 const FRONTENDS_MAX: usize = 256;
@@ -28,27 +28,27 @@ const BACKLOG_MIN: u64 = 3;
 const SERVERS_WANTED_FOR: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
-pub(super) struct Meter {
+pub(super) struct TrafficMeter {
     /// The interval of `health.http`, if that check is on.
     check_interval: Option<Duration>,
-    previous: Option<Sample>,
-    frontends: BTreeMap<String, Frontend>,
+    previous: Option<TrafficSample>,
+    frontends: BTreeMap<String, FrontendTraffic>,
     wants_servers_until: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Frontend {
-    total: Traffic,
+struct FrontendTraffic {
+    total: FrontendCounters,
     /// The requests that have stayed unfinished since the frontend last kept up with its clients.
     backlog: u64,
 }
 
 /// The counters of one reading, by the proxy's name.
-struct Sample {
+struct TrafficSample {
     at: Instant,
     pid: u64,
-    frontends: BTreeMap<String, Counts>,
-    backends: BTreeMap<String, Counts>,
+    frontends: BTreeMap<String, ProxyCounters>,
+    backends: BTreeMap<String, ProxyCounters>,
     /// The successes of each backend's servers. Empty if the servers were not read.
     begun: BTreeMap<String, u64>,
 }
@@ -56,7 +56,7 @@ struct Sample {
 /// What an interval's counters of the frontends do not show. No row says which frontend has sent a request to a backend, so
 /// each count is only an upper limit for any one frontend.
 #[derive(Clone, Copy, Default)]
-struct Corrections {
+struct TrafficCorrections {
     /// The client errors that HAProxy has noted for clients that gave up.
     aborts: u64,
     /// The responses that have begun, and not ended.
@@ -64,7 +64,7 @@ struct Corrections {
     own_checks: u64,
 }
 
-impl Meter {
+impl TrafficMeter {
     pub(super) fn new(check_interval: Option<Duration>) -> Self {
         Self { check_interval, ..Self::default() }
     }
@@ -75,12 +75,18 @@ impl Meter {
     }
 
     /// Returns the traffic of each frontend that has had any.
-    pub(super) fn traffic(&self) -> BTreeMap<String, Traffic> {
+    pub(super) fn traffic(&self) -> BTreeMap<String, FrontendCounters> {
         self.frontends.iter().map(|(name, frontend)| (name.clone(), frontend.total)).collect()
     }
 
-    pub(super) fn add(&mut self, now: Instant, pid: u64, proxies: &[Proxy], servers: Option<&Servers>) {
-        let sample = Sample::new(now, pid, proxies, servers);
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        pid: u64,
+        proxies: &[ProxyStats],
+        servers: Option<&ServerStatsTable>,
+    ) {
+        let sample = TrafficSample::new(now, pid, proxies, servers);
         self.frontends.retain(|name, _| sample.frontends.contains_key(name));
         // A new process counts from zero, or from the values in a `stats-file`.
         if let Some(before) = self.previous.take().filter(|before| before.pid == pid) {
@@ -91,7 +97,7 @@ impl Meter {
                 let is_unexplained = if proxy.is_frontend {
                     let own_checks =
                         checked.filter(|(name, _)| *name == proxy.name).map_or(0, |(_, count)| count);
-                    self.add_growth(proxy, growth, Corrections { own_checks, ..corrections })
+                    self.add_growth(proxy, growth, TrafficCorrections { own_checks, ..corrections })
                 } else {
                     proxy.works() && proxy.has_servers && growth.turned_away > 0
                 };
@@ -105,7 +111,12 @@ impl Meter {
 
     /// Finds the frontend that answers vipd's own checks, and how many there can have been. That is the frontend whose count of
     /// its own answers is nearest to the rate of the checks.
-    fn own_checks<'a>(&self, before: &Sample, now: Instant, proxies: &'a [Proxy]) -> Option<(&'a str, u64)> {
+    fn own_checks<'a>(
+        &self,
+        before: &TrafficSample,
+        now: Instant,
+        proxies: &'a [ProxyStats],
+    ) -> Option<(&'a str, u64)> {
         let checks = (now - before.at).as_millis().checked_div(self.check_interval?.as_millis())?;
         let checks = u64::try_from(checks).ok()?;
         let frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
@@ -116,8 +127,8 @@ impl Meter {
         Some((name, checks + 1))
     }
 
-    fn corrections(before: &Sample, sample: &Sample) -> Corrections {
-        let mut all = Corrections::default();
+    fn corrections(before: &TrafficSample, sample: &TrafficSample) -> TrafficCorrections {
+        let mut all = TrafficCorrections::default();
         for (name, counts) in &sample.backends {
             let Some(growth) = before.backends.get(name).map(|earlier| counts.since(*earlier)) else {
                 continue;
@@ -131,7 +142,12 @@ impl Meter {
     }
 
     /// Returns true if the frontend's unfinished requests are piling up.
-    fn add_growth(&mut self, proxy: &Proxy, growth: Counts, corrections: Corrections) -> bool {
+    fn add_growth(
+        &mut self,
+        proxy: &ProxyStats,
+        growth: ProxyCounters,
+        corrections: TrafficCorrections,
+    ) -> bool {
         let traffic = if proxy.is_http { http_traffic(growth, corrections) } else { tcp_traffic(growth) };
         let is_new = !self.frontends.contains_key(&proxy.name);
         if is_new && (traffic.is_none() || self.frontends.len() >= FRONTENDS_MAX) {
@@ -148,25 +164,25 @@ impl Meter {
     }
 }
 
-impl Sample {
-    fn new(at: Instant, pid: u64, proxies: &[Proxy], servers: Option<&Servers>) -> Self {
+impl TrafficSample {
+    fn new(at: Instant, pid: u64, proxies: &[ProxyStats], servers: Option<&ServerStatsTable>) -> Self {
         let counts = |is_frontend: bool| {
             let rows = proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend);
             rows.map(|proxy| (proxy.name.clone(), proxy.counts)).collect()
         };
-        let summaries = servers.into_iter().flat_map(Servers::by_backend);
+        let summaries = servers.into_iter().flat_map(ServerStatsTable::by_backend);
         let begun = summaries.map(|(name, summary)| (name.to_owned(), summary.successes)).collect();
         Self { at, pid, frontends: counts(true), backends: counts(false), begun }
     }
 
-    fn growth_of(&self, proxy: &Proxy) -> Option<Counts> {
+    fn growth_of(&self, proxy: &ProxyStats) -> Option<ProxyCounters> {
         let rows = if proxy.is_frontend { &self.frontends } else { &self.backends };
         Some(proxy.counts.since(*rows.get(&proxy.name)?))
     }
 }
 
 /// A denial with a 4xx, or without a response, is left out, because it is meant for robots. One with a 5xx is a failure.
-fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
+fn http_traffic(growth: ProxyCounters, corrections: TrafficCorrections) -> FrontendCounters {
     let own_checks = corrections.own_checks.min(growth.intercepted).min(growth.successes);
     let no_answers = sum([growth.invalid, growth.denied_requests, corrections.aborts]);
     let answered = sum([
@@ -179,7 +195,7 @@ fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
     // No counter says which status the denials had, or whether they were counted as requests. But each of these responses
     // belongs to a request.
     let requests = not_denied.max(sum([answered, growth.server_errors]).min(valid));
-    Traffic {
+    FrontendCounters {
         is_http: true,
         requests,
         answered,
@@ -190,7 +206,7 @@ fn http_traffic(growth: Counts, corrections: Corrections) -> Traffic {
 
 /// Returns how many of a backend's requests have been answered, and how many have failed. The others have not ended, or their
 /// clients have given up.
-pub(super) fn outcomes(backend: &Proxy) -> (u64, u64) {
+pub(super) fn outcomes(backend: &ProxyStats) -> (u64, u64) {
     let counts = backend.counts;
     if backend.is_http {
         (sum([counts.successes, counts.client_errors.saturating_sub(counts.aborts)]), counts.server_errors)
@@ -200,9 +216,9 @@ pub(super) fn outcomes(backend: &Proxy) -> (u64, u64) {
 }
 
 /// HAProxy does not count which TCP connections were answered, but none was if it has sent nothing.
-fn tcp_traffic(growth: Counts) -> Traffic {
+fn tcp_traffic(growth: ProxyCounters) -> FrontendCounters {
     let requests = growth.sessions.saturating_sub(growth.denied_requests);
-    Traffic {
+    FrontendCounters {
         is_http: false,
         requests,
         answered: if growth.bytes_out > 0 { requests } else { 0 },
@@ -212,8 +228,9 @@ fn tcp_traffic(growth: Counts) -> Traffic {
 }
 
 /// The clients that a `listen` section has certainly passed to other backends than its own.
-pub(super) fn handed_over(frontend: &Proxy, backend: &Proxy, proxies: &[Proxy]) -> u64 {
-    let Counts { sessions, http_requests, invalid, denied_requests, intercepted, .. } = frontend.counts;
+pub(super) fn handed_over(frontend: &ProxyStats, backend: &ProxyStats, proxies: &[ProxyStats]) -> u64 {
+    let ProxyCounters { sessions, http_requests, invalid, denied_requests, intercepted, .. } =
+        frontend.counts;
     let arrived = if frontend.is_http { http_requests } else { sessions };
     let open_elsewhere = |is_frontend: bool| {
         let others =

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Health, Lack, NameMap, Part, PartState};
+use super::{BackendMap, Health, PartFault, ServicePart, ServicePartState};
 
 /// The longest time by which one member may lag behind another in noticing that a backend server is down or has
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
@@ -16,18 +16,18 @@ pub const TRACKING_DEPTH: usize = 16;
 
 /// How often HAProxy checks the servers of each backend. A backend is missing if HAProxy's configuration does not tell.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CheckIntervals {
+pub struct BackendCheckIntervals {
     /// The longest time by which one HAProxy may notice the failure of the backend later than another.
-    pub failure: Arc<NameMap<Duration>>,
+    pub failure: Arc<BackendMap<Duration>>,
     /// The same for an HAProxy on which the backend runs on backups alone.
-    pub failure_of_backups: Arc<NameMap<Duration>>,
+    pub failure_of_backups: Arc<BackendMap<Duration>>,
     /// The time within which a new process begins to check each of the backend's working servers.
-    pub first_check: Arc<NameMap<Duration>>,
+    pub first_check: Arc<BackendMap<Duration>>,
 }
 
 /// The assessment of the health checks, and what else is known about HAProxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Checkup {
+pub struct HealthSummary {
     pub health: Health,
     /// True if one of the built-in HAProxy checks is not passing. External checks do not affect this field.
     pub blames_haproxy: bool,
@@ -41,7 +41,7 @@ pub struct Checkup {
     /// healthy, because a move would only put the same load on another member.
     pub busy: Option<String>,
     /// Where HAProxy has no free slot for a new client. `busy` is already set shortly before that.
-    pub no_slot: BTreeSet<NoSlot>,
+    pub no_slot: BTreeSet<ExhaustedConnectionLimit>,
     /// Why a check cannot look at HAProxy, if other checks decide `health`.
     pub blind_check: Option<String>,
     /// The member is unhealthy only because nothing listens on the runtime socket any more. Either HAProxy has died, or its
@@ -59,14 +59,14 @@ pub struct Checkup {
     /// A new process has answered the health check, and `proxies_down` still describes its predecessor.
     pub is_reading_outdated: bool,
     /// `None` if HAProxy's frontends and backends were not read.
-    pub proxies_down: Option<ProxiesDown>,
+    pub proxies_down: Option<ProxyStates>,
     /// The id of HAProxy's newest process, if its runtime socket is checked. A reload changes it.
     pub process: Option<u32>,
     /// Set if two HAProxy processes are accepting clients at the same time. Holds their PIDs, the older process first.
     pub two_processes: Option<[u32; 2]>,
 }
 
-impl Checkup {
+impl HealthSummary {
     /// Returns true if HAProxy is delaying clients because of load. The load delays health checks as well.
     pub fn is_loaded(&self) -> bool {
         self.busy.is_some() || self.is_throttled
@@ -80,7 +80,7 @@ impl Checkup {
 
 /// A limit on connections that is used up.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum NoSlot {
+pub enum ExhaustedConnectionLimit {
     /// The limit applies to all frontends.
     Anywhere,
     Frontend(String),
@@ -88,7 +88,7 @@ pub enum NoSlot {
 
 /// The frontends that accept no connection, and the backends that have no server left or are unpublished.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ProxiesDown {
+pub struct ProxyStates {
     pub count: u32,
     /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
@@ -98,16 +98,16 @@ pub struct ProxiesDown {
     pub has_disabled_frontend: bool,
     /// Describes the first few proxies that are down or unpublished. Empty if there is none.
     pub why: String,
-    pub backends: Backends,
+    pub backends: BackendStates,
     /// The counters of the backends that are required, or that do not work.
-    pub counters: BTreeMap<String, Counters>,
+    pub counters: BTreeMap<String, BackendCounters>,
     /// The frontends that have had clients.
-    pub traffic: BTreeMap<String, Traffic>,
+    pub traffic: BTreeMap<String, FrontendCounters>,
 }
 
 /// What has become of a frontend's clients since vipd began to read its counters. A reload does not reset the counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Traffic {
+pub struct FrontendCounters {
     pub is_http: bool,
     /// The valid HTTP requests, or the TCP connections, that no rule has denied. A denial with a 5xx counts as a request.
     pub requests: u64,
@@ -118,7 +118,7 @@ pub struct Traffic {
     pub denied: u64,
 }
 
-impl Traffic {
+impl FrontendCounters {
     pub fn is_none(self) -> bool {
         (self.requests, self.answered, self.denied) == (0, 0, 0)
     }
@@ -146,7 +146,7 @@ impl Traffic {
 
 /// What has become of a backend's requests. A reload may reset the counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counters {
+pub struct BackendCounters {
     /// HAProxy's `stot`
     pub requests: u64,
     /// HAProxy's `econ`: the requests that have reached no server.
@@ -166,11 +166,11 @@ pub const REQUIRED_BACKENDS_MAX: usize = 64;
 
 /// The state of the backends that can move clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Backends {
+pub struct BackendStates {
     /// Whether any backend has a working server. `None` if no backend has servers at all, or if only the first checks of a new
     /// process can tell.
     pub has_server: Option<bool>,
-    /// True if some backend has no state yet, so that [`ProxiesDown::count`] may be too low.
+    /// True if some backend has no state yet, so that [`ProxyStates::count`] may be too low.
     pub are_some_unknown: bool,
     /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name. A backend
     /// that waits for the first checks of its servers is in no set.
@@ -195,20 +195,21 @@ pub struct Backends {
     pub on_backups: BTreeSet<String>,
 }
 
-impl Backends {
-    pub fn parts(&self) -> impl Iterator<Item = (Part, PartState)> {
+impl BackendStates {
+    pub fn parts(&self) -> impl Iterator<Item = (ServicePart, ServicePartState)> {
         let sets = [
-            (&self.up, PartState::Served),
-            (&self.down, PartState::Lacking(Lack::Down)),
-            (&self.missing, PartState::Lacking(Lack::Missing)),
-            (&self.unpublished, PartState::Lacking(Lack::Unpublished)),
+            (&self.up, ServicePartState::Served),
+            (&self.down, ServicePartState::Lacking(PartFault::Down)),
+            (&self.missing, ServicePartState::Lacking(PartFault::Missing)),
+            (&self.unpublished, ServicePartState::Lacking(PartFault::Unpublished)),
         ];
-        sets.into_iter()
-            .flat_map(|(names, state)| names.iter().map(move |name| (Part::Backend(name.clone()), state)))
+        sets.into_iter().flat_map(|(names, state)| {
+            names.iter().map(move |name| (ServicePart::Backend(name.clone()), state))
+        })
     }
 }
 
-impl From<Health> for Checkup {
+impl From<Health> for HealthSummary {
     fn from(health: Health) -> Self {
         let blames_haproxy = !matches!(health, Health::Healthy | Health::NotChecked);
         Self { health, blames_haproxy, ..Self::default() }

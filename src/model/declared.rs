@@ -10,7 +10,7 @@ pub const SHORTENED_PORTS: usize = 256;
 
 /// One thing that clients are meant to get.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Part {
+pub enum ServicePart {
     /// A port in `health.service_ports`. It may be meant for only some of the addresses.
     Port(u16),
     /// A name in `health.required_backends`.
@@ -21,7 +21,7 @@ pub enum Part {
     ElasticIps,
 }
 
-impl Part {
+impl ServicePart {
     pub fn is_address(&self) -> bool {
         matches!(self, Self::Vip(_) | Self::ElasticIps)
     }
@@ -37,7 +37,7 @@ impl Part {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for ServicePart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Port(port) => write!(f, "port {port}"),
@@ -50,19 +50,19 @@ impl fmt::Display for Part {
 
 /// The state of a part on one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PartState {
+pub enum ServicePartState {
     /// The member has not looked yet, or is a witness.
     Unknown,
     Served,
     /// The port listens on the host's own address, as one for statistics does, and has never been offered to clients.
     HostOnly,
-    Lacking(Lack),
+    Lacking(PartFault),
 }
 
 /// Why a member lacks a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Lack {
+pub enum PartFault {
     Unbound,
     /// The port listens only on the host's own address, although it is meant for clients.
     BoundElsewhere,
@@ -76,7 +76,7 @@ pub enum Lack {
     Unpublished,
 }
 
-impl PartState {
+impl ServicePartState {
     pub fn works(self) -> bool {
         matches!(self, Self::Served | Self::HostOnly)
     }
@@ -104,7 +104,7 @@ impl PartState {
     }
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for PartFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unbound => "nothing listens there",
@@ -119,28 +119,28 @@ impl fmt::Display for Lack {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DeclaredPart {
-    pub part: Part,
-    pub state: PartState,
+pub struct DeclaredServicePart {
+    pub part: ServicePart,
+    pub state: ServicePartState,
     /// True once the part has worked on every member. Until then the operator may still be adding it.
     pub is_expected: bool,
     /// Whether a backend has servers, in whatever state. `None` for other parts, and if the member does not know.
     pub has_servers: Option<bool>,
 }
 
-impl DeclaredPart {
-    pub fn new(part: Part, state: PartState) -> Self {
+impl DeclaredServicePart {
+    pub fn new(part: ServicePart, state: ServicePartState) -> Self {
         Self { part, state, is_expected: false, has_servers: None }
     }
 
     /// Returns true for a backend that is down because it has no server at all.
     pub fn is_down_as_empty(&self) -> bool {
-        self.state == PartState::Lacking(Lack::Down) && self.has_servers == Some(false)
+        self.state == ServicePartState::Lacking(PartFault::Down) && self.has_servers == Some(false)
     }
 
     /// Returns true for a backend that has no server at all, although it has servers on another member.
     pub fn is_emptied(&self) -> bool {
-        self.state == PartState::Lacking(Lack::Empty) || self.is_down_as_empty()
+        self.state == ServicePartState::Lacking(PartFault::Empty) || self.is_down_as_empty()
     }
 
     /// Returns true if this backend would serve the clients that are turned away by `failed`, its namesake on another member.
@@ -155,12 +155,14 @@ impl DeclaredPart {
     }
 }
 
-impl fmt::Display for DeclaredPart {
+impl fmt::Display for DeclaredServicePart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
-            _ if self.is_down_as_empty() => write!(f, "{} ({})", self.part, Lack::Empty),
-            PartState::Lacking(lack) => write!(f, "{} ({lack})", self.part),
-            PartState::Unknown | PartState::Served | PartState::HostOnly => self.part.fmt(f),
+            _ if self.is_down_as_empty() => write!(f, "{} ({})", self.part, PartFault::Empty),
+            ServicePartState::Lacking(lack) => write!(f, "{} ({lack})", self.part),
+            ServicePartState::Unknown | ServicePartState::Served | ServicePartState::HostOnly => {
+                self.part.fmt(f)
+            }
         }
     }
 }
@@ -168,25 +170,25 @@ impl fmt::Display for DeclaredPart {
 /// The parts that one member's configuration declares. Moves, `in-service`, `status` and the metrics all read this list.
 /// It is cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Declared {
+pub struct DeclaredService {
     /// Sorted by part.
-    parts: Arc<[DeclaredPart]>,
+    parts: Arc<[DeclaredServicePart]>,
 }
 
-impl Declared {
-    pub fn iter(&self) -> impl Iterator<Item = &DeclaredPart> {
+impl DeclaredService {
+    pub fn iter(&self) -> impl Iterator<Item = &DeclaredServicePart> {
         self.parts.iter()
     }
 
-    pub fn get(&self, part: &Part) -> Option<&DeclaredPart> {
+    pub fn get(&self, part: &ServicePart) -> Option<&DeclaredServicePart> {
         self.parts.get(self.parts.binary_search_by(|entry| entry.part.cmp(part)).ok()?)
     }
 
-    pub fn state(&self, part: &Part) -> PartState {
-        self.get(part).map_or(PartState::Unknown, |entry| entry.state)
+    pub fn state(&self, part: &ServicePart) -> ServicePartState {
+        self.get(part).map_or(ServicePartState::Unknown, |entry| entry.state)
     }
 
-    pub fn expects(&self, part: &Part) -> bool {
+    pub fn expects(&self, part: &ServicePart) -> bool {
         self.get(part).is_some_and(|entry| entry.is_expected)
     }
 
@@ -194,7 +196,7 @@ impl Declared {
     /// than the other members do.
     pub fn fill_in(&mut self, earlier: &Self) {
         for entry in
-            Arc::make_mut(&mut self.parts).iter_mut().filter(|entry| entry.state == PartState::Unknown)
+            Arc::make_mut(&mut self.parts).iter_mut().filter(|entry| entry.state == ServicePartState::Unknown)
         {
             if let Some(before) = earlier.get(&entry.part) {
                 (entry.state, entry.has_servers) = (before.state, before.has_servers);
@@ -202,12 +204,12 @@ impl Declared {
         }
     }
 
-    pub fn lacking(&self) -> impl Iterator<Item = &DeclaredPart> {
+    pub fn lacking(&self) -> impl Iterator<Item = &DeclaredServicePart> {
         self.iter().filter(|entry| entry.state.is_lacking())
     }
 
     /// Both lists are sorted, so one pass over each finds these parts.
-    pub fn lacking_but_working_in(&self, other: &Self) -> impl Iterator<Item = &Part> {
+    pub fn lacking_but_working_in(&self, other: &Self) -> impl Iterator<Item = &ServicePart> {
         let mut working =
             other.iter().filter(|entry| entry.state.works()).map(|entry| &entry.part).peekable();
         self.lacking().map(|entry| &entry.part).filter(move |part| {
@@ -217,26 +219,28 @@ impl Declared {
     }
 
     /// The parts that the member lacks for the reason `lack`.
-    pub fn lacking_for(&self, lack: Lack) -> impl Iterator<Item = &Part> {
-        self.iter().filter(move |entry| entry.state == PartState::Lacking(lack)).map(|entry| &entry.part)
+    pub fn lacking_for(&self, lack: PartFault) -> impl Iterator<Item = &ServicePart> {
+        self.iter()
+            .filter(move |entry| entry.state == ServicePartState::Lacking(lack))
+            .map(|entry| &entry.part)
     }
 
     /// The parts that the member lacks, although the cluster used to serve them.
-    pub fn lost(&self) -> impl Iterator<Item = &DeclaredPart> {
+    pub fn lost(&self) -> impl Iterator<Item = &DeclaredServicePart> {
         self.lacking().filter(|entry| entry.is_expected)
     }
 
     pub fn unbound_ports(&self) -> impl Iterator<Item = u16> {
-        self.lacking_for(Lack::Unbound).filter_map(|part| match part {
-            Part::Port(port) => Some(*port),
-            Part::Backend(_) | Part::Vip(_) | Part::ElasticIps => None,
+        self.lacking_for(PartFault::Unbound).filter_map(|part| match part {
+            ServicePart::Port(port) => Some(*port),
+            ServicePart::Backend(_) | ServicePart::Vip(_) | ServicePart::ElasticIps => None,
         })
     }
 }
 
 /// If a part comes twice, the first one counts.
-impl FromIterator<DeclaredPart> for Declared {
-    fn from_iter<T: IntoIterator<Item = DeclaredPart>>(parts: T) -> Self {
+impl FromIterator<DeclaredServicePart> for DeclaredService {
+    fn from_iter<T: IntoIterator<Item = DeclaredServicePart>>(parts: T) -> Self {
         let mut parts = Vec::from_iter(parts);
         parts.sort_by(|one, other| one.part.cmp(&other.part));
         parts.dedup_by(|later, first| later.part == first.part);
@@ -250,12 +254,18 @@ mod tests {
 
     #[test]
     fn a_lacking_part_counts_only_if_it_works_in_the_other_list() {
-        let list = |ports: &[(u16, PartState)]| -> Declared {
-            ports.iter().map(|(port, state)| DeclaredPart::new(Part::Port(*port), *state)).collect()
+        let list = |ports: &[(u16, ServicePartState)]| -> DeclaredService {
+            ports
+                .iter()
+                .map(|(port, state)| DeclaredServicePart::new(ServicePart::Port(*port), *state))
+                .collect()
         };
-        let (lacking, served) = (PartState::Lacking(Lack::Unbound), PartState::Served);
+        let (lacking, served) = (ServicePartState::Lacking(PartFault::Unbound), ServicePartState::Served);
         let own = list(&[(2, lacking), (3, lacking), (4, served), (5, lacking), (7, lacking), (9, lacking)]);
         let other = list(&[(1, served), (2, served), (3, lacking), (4, served), (6, served), (7, served)]);
-        assert_eq!(Vec::from_iter(own.lacking_but_working_in(&other)), [&Part::Port(2), &Part::Port(7)]);
+        assert_eq!(
+            Vec::from_iter(own.lacking_but_working_in(&other)),
+            [&ServicePart::Port(2), &ServicePart::Port(7)]
+        );
     }
 }

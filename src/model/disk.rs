@@ -16,7 +16,7 @@ pub const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A member's measurements of its disk. The default value describes a healthy disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Disk {
+pub struct DiskMeasurements {
     /// The fsync latency. This is the minimum of the last few measurements, so that a single slow fsync is ignored.
     pub sync: Duration,
     /// How long the pending sync has waited; zero if there is none.
@@ -36,7 +36,7 @@ pub enum DiskProblem {
     Stalled(Duration),
 }
 
-impl Disk {
+impl DiskMeasurements {
     /// Returns the disk's most severe problem, if it has any.
     pub fn problem(&self) -> Option<DiskProblem> {
         if self.pending >= STALLED_SYNC {

@@ -6,7 +6,7 @@ use super::WallMs;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum NoticeKind {
+pub enum HostNoticeKind {
     RebalanceRecommendation,
     /// A reboot, a stop, a retirement or maintenance.
     ScheduledEvent,
@@ -18,7 +18,7 @@ pub enum NoticeKind {
 /// How soon a host is expected to go down, ordered from best to worst. When a member receives a notice, its clients
 /// move only to a member with a strictly less urgent notice. This prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum NoticeUrgency {
+pub enum HostNoticeUrgency {
     /// There is no notice, or only a distant one.
     #[default]
     Stays,
@@ -30,7 +30,7 @@ pub enum NoticeUrgency {
     Imminent,
 }
 
-impl NoticeUrgency {
+impl HostNoticeUrgency {
     /// Returns true if the member should hand its clients over to another member.
     pub fn is_leaving(self) -> bool {
         self >= Self::Due
@@ -43,7 +43,7 @@ impl NoticeUrgency {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HostNotice {
-    pub kind: NoticeKind,
+    pub kind: HostNoticeKind,
     /// The earliest time at which the host may go down, if AWS specifies one.
     pub time: Option<WallMs>,
     /// True if `time` is coming up soon. The member that received the notice sets this flag by its own clock, so the
@@ -54,16 +54,18 @@ pub struct HostNotice {
 }
 
 impl HostNotice {
-    pub fn new(kind: NoticeKind, time: Option<WallMs>) -> Self {
+    pub fn new(kind: HostNoticeKind, time: Option<WallMs>) -> Self {
         Self { kind, time, is_near: false, is_beginning: false }
     }
 
-    pub fn urgency(self) -> NoticeUrgency {
+    pub fn urgency(self) -> HostNoticeUrgency {
         match self.kind {
-            NoticeKind::ScheduledEvent if self.is_beginning => NoticeUrgency::Beginning,
-            NoticeKind::ScheduledEvent if self.is_near => NoticeUrgency::Due,
-            NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Stays,
-            NoticeKind::SpotInterruption | NoticeKind::Termination => NoticeUrgency::Imminent,
+            HostNoticeKind::ScheduledEvent if self.is_beginning => HostNoticeUrgency::Beginning,
+            HostNoticeKind::ScheduledEvent if self.is_near => HostNoticeUrgency::Due,
+            HostNoticeKind::RebalanceRecommendation | HostNoticeKind::ScheduledEvent => {
+                HostNoticeUrgency::Stays
+            }
+            HostNoticeKind::SpotInterruption | HostNoticeKind::Termination => HostNoticeUrgency::Imminent,
         }
     }
 }
@@ -71,10 +73,10 @@ impl HostNotice {
 impl fmt::Display for HostNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.kind {
-            NoticeKind::RebalanceRecommendation => "Spot rebalance recommendation",
-            NoticeKind::ScheduledEvent => "scheduled event",
-            NoticeKind::SpotInterruption => "Spot interruption",
-            NoticeKind::Termination => "termination by Auto Scaling",
+            HostNoticeKind::RebalanceRecommendation => "Spot rebalance recommendation",
+            HostNoticeKind::ScheduledEvent => "scheduled event",
+            HostNoticeKind::SpotInterruption => "Spot interruption",
+            HostNoticeKind::Termination => "termination by Auto Scaling",
         })?;
         self.time.map_or(Ok(()), |time| write!(f, " at {}", time.rfc3339()))
     }

@@ -5,7 +5,7 @@ use std::fmt;
 /// Why a member is ineligible. Do not reword the `Display` messages, because the ledger stores them as part of a move's
 /// reason (`ledger/cause.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ineligible {
+pub enum IneligibilityReason {
     Witness,
     LeavesCluster,
     /// Neither the configuration nor the instance metadata names the member's network interface.
@@ -15,7 +15,7 @@ pub enum Ineligible {
     Drained,
 }
 
-impl fmt::Display for Ineligible {
+impl fmt::Display for IneligibilityReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Witness => "it is a witness",

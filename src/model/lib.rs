@@ -30,20 +30,22 @@ mod service_counts;
 mod shared_text;
 
 pub use checkup::{
-    Backends, CheckIntervals, Checkup, Counters, NoSlot, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD,
-    TRACKING_DEPTH, Traffic,
+    BackendCheckIntervals, BackendCounters, BackendStates, ExhaustedConnectionLimit, FrontendCounters,
+    HealthSummary, ProxyStates, REQUIRED_BACKENDS_MAX, SERVER_SPREAD, TRACKING_DEPTH,
 };
-pub use declared::{Declared, DeclaredPart, Lack, Part, PartState, SHORTENED_PORTS};
-pub use disk::{Disk, DiskProblem};
-pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
-pub use ineligible::Ineligible;
-pub use member::{MEMBERS_MAX, Member, USUAL_PRIORITY};
+pub use declared::{
+    DeclaredService, DeclaredServicePart, PartFault, SHORTENED_PORTS, ServicePart, ServicePartState,
+};
+pub use disk::{DiskMeasurements, DiskProblem};
+pub use host_notice::{HostNotice, HostNoticeKind, HostNoticeUrgency};
+pub use ineligible::IneligibilityReason;
+pub use member::{MEMBERS_MAX, MemberDescription, USUAL_PRIORITY};
 pub use move_kind::MoveKind;
-pub use name_map::{NameMap, NameMapBuilder};
+pub use name_map::{BackendMap, BackendMapBuilder};
 pub use port_set::{PORTS_MAX, PortSet};
-pub use release::{Release, UPGRADE_ADVICE};
-pub use route_key::{Resource, RouteKey};
-pub use secret::Secret;
+pub use release::{ReleaseVersion, UPGRADE_ADVICE};
+pub use route_key::{RouteKey, RouteResource};
+pub use secret::TunnelSecret;
 pub use service_counts::{ServerCount, ServiceCounts};
 use shared_text::SharedText;
 
@@ -141,9 +143,9 @@ pub struct Incarnation(pub u64);
 /// The random id of a cluster, generated when the cluster first starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct GroupId(pub u128);
+pub struct ClusterId(pub u128);
 
-impl GroupId {
+impl ClusterId {
     pub fn to_bytes(self) -> Vec<u8> {
         self.0.to_be_bytes().to_vec()
     }
@@ -163,7 +165,7 @@ macro_rules! shown {
         }
     )+};
 }
-shown!(Term "{}", Epoch "{}", Incarnation "{:016x}", GroupId "{:032x}");
+shown!(Term "{}", Epoch "{}", Incarnation "{:016x}", ClusterId "{:032x}");
 
 /// The maximum length of an untrusted string, in characters. It leaves room for a message that contains two lists of
 /// five members. A longer text is either forged or too long to be useful.
@@ -374,7 +376,7 @@ impl FromStr for Vip {
 
 /// The state of one route, as read from EC2.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Observed {
+pub enum ObservedRoute {
     /// EC2 reports the route as active. Holds `None` if the target is not a network interface.
     Active(Option<EniId>),
     /// The entry exists, but its target is gone.
@@ -384,7 +386,7 @@ pub enum Observed {
 }
 
 /// The state of all managed routes, from a single read of EC2.
-pub type RouteMap = BTreeMap<RouteKey, Observed>;
+pub type ObservedRouteMap = BTreeMap<RouteKey, ObservedRoute>;
 
 /// The result of HAProxy's checks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -417,7 +419,7 @@ impl Health {
 /// Which members serve clients (`vip.routing`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Routing {
+pub enum RoutingMode {
     /// Every route leads to the owner.
     #[default]
     Single,
@@ -427,7 +429,7 @@ pub enum Routing {
 
 /// How an owner without a quorum treats its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnQuorumLoss {
+pub enum QuorumLossPolicy {
     /// The owner keeps the address and makes no EC2 calls.
     Hold,
     /// The owner removes the address one election timeout after its lease expires. The routes are left unchanged.
@@ -436,7 +438,7 @@ pub enum OnQuorumLoss {
 
 /// What to do when a member's service port is unreachable from all other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnUnreachable {
+pub enum UnreachablePortPolicy {
     /// The member counts as unhealthy, and loses its clients.
     Move,
     /// The problem is only reported, in `status` and in the metrics.
@@ -445,7 +447,7 @@ pub enum OnUnreachable {
     Off,
 }
 
-impl fmt::Display for OnQuorumLoss {
+impl fmt::Display for QuorumLossPolicy {
     /// Formats the value as it is written in the configuration file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -8,7 +8,7 @@ pub const USUAL_PRIORITY: u32 = 100;
 
 /// One member, as described by the Raft membership or by the member's own configuration file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct MemberDescription {
     pub name: Name,
     /// The `host:port` that the other members connect to.
     pub peer: String,
@@ -18,11 +18,11 @@ pub struct Member {
     pub witness: bool,
 }
 
-impl Member {
+impl MemberDescription {
     /// Returns a copy of this member, updated from `other`. Only settings that can change across a restart are updated.
     /// The peer address is never updated, because that would let another host replace a running member.
-    pub fn described_as(&self, other: &Member) -> Member {
-        Member {
+    pub fn described_as(&self, other: &MemberDescription) -> MemberDescription {
+        MemberDescription {
             admin: other.admin.clone(),
             // An unknown zone does not replace a known one.
             zone: other.zone.clone().or_else(|| self.zone.clone()),

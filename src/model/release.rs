@@ -8,12 +8,12 @@ pub const UPGRADE_ADVICE: &str = "upgrade the cluster one version at a time, or 
 
 /// A version of vipd, without its patch level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Release {
+pub struct ReleaseVersion {
     major: u32,
     minor: u32,
 }
 
-impl Release {
+impl ReleaseVersion {
     /// The oldest release that works in a cluster with this one.
     pub const PREVIOUS: Self = Self { major: 0, minor: 12 };
 
@@ -29,7 +29,7 @@ impl Release {
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for ReleaseVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
     }
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn versions_before_the_previous_are_too_old() {
-        let too_old = |version| Release::too_old(version).map(|release| release.to_string());
+        let too_old = |version| ReleaseVersion::too_old(version).map(|release| release.to_string());
         assert_eq!(["0.1.0", "0.11.12"].map(too_old), [Some("0.1".into()), Some("0.11".into())]);
         for version in ["0.12.0", "0.13.0", "1.0.0-rc.1", "", "0", "0.x"] {
             assert_eq!(too_old(version), None, "{version}");
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn previous_is_one_minor_version_behind() {
-        let next = Release { minor: Release::PREVIOUS.minor + 1, ..Release::PREVIOUS };
-        assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Some(next));
+        let next = ReleaseVersion { minor: ReleaseVersion::PREVIOUS.minor + 1, ..ReleaseVersion::PREVIOUS };
+        assert_eq!(ReleaseVersion::of(env!("CARGO_PKG_VERSION")), Some(next));
     }
 }

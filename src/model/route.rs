@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, RouteTableId, Term, Vip};
+use super::{
+    AllocationId, EniId, Epoch, Name, ObservedRoute, ObservedRouteMap, RouteKey, RouteTableId, Term, Vip,
+};
 
 mod denial;
 mod explanation;
 pub use denial::NEEDS_LOGIN;
-pub use explanation::Explanation;
+pub use explanation::ErrorExplanation;
 
 /// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one cluster manages. A claim lists all
 /// the routes that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The
@@ -27,7 +29,7 @@ pub const READ_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The term and claim under which a request to EC2 is made. Both are appended to the request's User-Agent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stamp {
+pub struct Ec2RequestStamp {
     pub term: Term,
     pub epoch: Epoch,
 }
@@ -44,7 +46,7 @@ pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
 pub struct ObservedRoutes {
     /// The state of each managed route. There is one entry per VIP and route table, and one per Elastic IP of the
     /// cluster. Tables and Elastic IPs that were not found have no entries.
-    pub routes: RouteMap,
+    pub routes: ObservedRouteMap,
     /// The route tables in update order: first those listed in the configuration, then those found by tag.
     pub tables: Vec<RouteTableId>,
     /// The tables that are listed in the configuration but do not exist.
@@ -59,17 +61,17 @@ pub struct ObservedRoutes {
     pub own_elastic_ips: Vec<AllocationId>,
     /// The error, if the route tables could be read but the Elastic IPs could not. In that case `elastic_ips` may hold
     /// data from an earlier read.
-    pub elastic_ip_error: Option<Explanation>,
+    pub elastic_ip_error: Option<ErrorExplanation>,
 }
 
 impl ObservedRoutes {
     /// Stores `all` as the region's Elastic IPs, and adds a route for each one that is listed in `own`.
     pub fn set_elastic_ips(&mut self, own: &[AllocationId], all: BTreeMap<AllocationId, ElasticIp>) {
         for (allocation, ip) in all.iter().filter(|(allocation, _)| own.contains(allocation)) {
-            let target = ip.association.as_ref().map(|to| Observed::Active(Some(to.eni.clone())));
+            let target = ip.association.as_ref().map(|to| ObservedRoute::Active(Some(to.eni.clone())));
             self.routes.insert(
                 RouteKey::Elastic { allocation: allocation.clone() },
-                target.unwrap_or(Observed::Missing),
+                target.unwrap_or(ObservedRoute::Missing),
             );
         }
         (self.elastic_ips, self.own_elastic_ips) = (all, own.to_vec());
@@ -84,7 +86,7 @@ impl ObservedRoutes {
     }
 
     /// Returns the error that prevented `route` from being read, if any.
-    pub fn error_of(&self, route: &RouteKey) -> Option<&Explanation> {
+    pub fn error_of(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
         if route.is_elastic() { self.elastic_ip_error.as_ref() } else { None }
     }
 
@@ -98,10 +100,10 @@ impl ObservedRoutes {
         }
     }
 
-    pub fn leads_to(&self, route: &RouteKey, destination: &Destination) -> bool {
+    pub fn leads_to(&self, route: &RouteKey, destination: &RouteDestination) -> bool {
         match route {
             RouteKey::Overlay { .. } => {
-                matches!(self.routes.get(route), Some(Observed::Active(Some(eni))) if *eni == destination.eni)
+                matches!(self.routes.get(route), Some(ObservedRoute::Active(Some(eni))) if *eni == destination.eni)
             }
             RouteKey::Elastic { .. } if self.elastic_ip_error.is_some() => false,
             RouteKey::Elastic { allocation } => self
@@ -113,7 +115,7 @@ impl ObservedRoutes {
 
     /// Returns the Elastic IP that is associated with `destination`, unless the cluster manages it. Associating one of
     /// the cluster's Elastic IPs with `destination` would displace this foreign one.
-    pub fn foreign_ip_on(&self, destination: &Destination) -> Option<&AllocationId> {
+    pub fn foreign_ip_on(&self, destination: &RouteDestination) -> Option<&AllocationId> {
         let (allocation, _) =
             self.elastic_ips.iter().find(|(_, ip)| ip.association.as_ref() == Some(destination))?;
         (!self.own_elastic_ips.contains(allocation)).then_some(allocation)
@@ -123,12 +125,12 @@ impl ObservedRoutes {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElasticIp {
     pub public_ip: Ipv4Addr,
-    pub association: Option<Destination>,
+    pub association: Option<RouteDestination>,
 }
 
 /// The target of a route: a member's network interface and, for an Elastic IP, a private address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Destination {
+pub struct RouteDestination {
     pub eni: EniId,
     /// The private address that the Elastic IP is associated with; `None` for an overlay address.
     pub private_ip: Option<Ipv4Addr>,
@@ -159,29 +161,29 @@ impl UnmanagedRoute {
 
 /// A change of one route.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Swap {
+pub struct RouteSwap {
     pub route: RouteKey,
     pub eni: EniId,
-    pub verb: Verb,
+    pub action: SwapAction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
+pub enum SwapAction {
     Replace,
     Create,
     /// Associates an Elastic IP with this private address.
     Associate(Ipv4Addr),
 }
 
-impl Verb {
+impl SwapAction {
     pub const ASSOCIATE: &str = "AssociateAddress";
 
     /// The name of EC2's action.
-    pub fn action(self) -> &'static str {
+    pub fn api_name(self) -> &'static str {
         match self {
-            Verb::Replace => "ReplaceRoute",
-            Verb::Create => "CreateRoute",
-            Verb::Associate(_) => Self::ASSOCIATE,
+            SwapAction::Replace => "ReplaceRoute",
+            SwapAction::Create => "CreateRoute",
+            SwapAction::Associate(_) => Self::ASSOCIATE,
         }
     }
 }
@@ -198,18 +200,18 @@ pub fn create_command(table: &str, destination: &str, eni: &str) -> String {
 
 /// The outcome of one attempt to change a route. Only a later read-back shows the route's final state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum SwapOutcome {
     /// EC2 made the change.
     Done { request_id: Option<String> },
     /// Nothing was changed. Either EC2 refused the request, or the request was never sent and will not be sent later.
     Refused(CloudError),
     /// The fence blocked the call before any part of the request was sent.
-    Fenced(Fenced),
+    Fenced(FencingReason),
     /// The response was missing or could not be parsed. EC2 may still make the change.
     Unknown(CloudError),
 }
 
-/// Why a call failed. It displays as its [`Explanation`].
+/// Why a call failed. It displays as its [`ErrorExplanation`].
 #[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum CloudError {
@@ -278,7 +280,7 @@ impl CloudError {
     }
 
     /// Returns true if the call tried to replace a missing route, or to create an existing one.
-    pub fn is_wrong_verb(&self) -> bool {
+    pub fn is_wrong_action(&self) -> bool {
         let is_missing = matches!(self, CloudError::NotFound { code, .. } if code == "InvalidParameterValue");
         is_missing || self.says_route_exists()
     }
@@ -306,7 +308,7 @@ impl CloudError {
 /// Why the gate stopped a call. The reason appears as a label of `vipd_fenced_calls_total`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Fenced {
+pub enum FencingReason {
     #[error("this member holds no open permit")]
     Closed,
     #[error("the permit is of another term or claim")]

@@ -22,10 +22,10 @@ pub enum RouteKey {
 }
 
 impl RouteKey {
-    pub fn resource(&self) -> Resource {
+    pub fn resource(&self) -> RouteResource {
         match self {
-            Self::Overlay { table, .. } => Resource::Table(table.clone()),
-            Self::Elastic { allocation } => Resource::ElasticIp(allocation.clone()),
+            Self::Overlay { table, .. } => RouteResource::Table(table.clone()),
+            Self::Elastic { allocation } => RouteResource::ElasticIp(allocation.clone()),
         }
     }
 
@@ -63,12 +63,12 @@ impl fmt::Display for RouteKey {
 /// the same member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub enum Resource {
+pub enum RouteResource {
     Table(RouteTableId),
     ElasticIp(AllocationId),
 }
 
-impl Resource {
+impl RouteResource {
     pub fn as_str(&self) -> &str {
         match self {
             Self::Table(table) => table.as_str(),
@@ -77,7 +77,7 @@ impl Resource {
     }
 }
 
-impl FromStr for Resource {
+impl FromStr for RouteResource {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
@@ -85,7 +85,7 @@ impl FromStr for Resource {
     }
 }
 
-impl TryFrom<String> for Resource {
+impl TryFrom<String> for RouteResource {
     type Error = ParseError;
 
     fn try_from(text: String) -> Result<Self, ParseError> {
@@ -93,13 +93,13 @@ impl TryFrom<String> for Resource {
     }
 }
 
-impl From<Resource> for String {
-    fn from(resource: Resource) -> String {
+impl From<RouteResource> for String {
+    fn from(resource: RouteResource) -> String {
         resource.as_str().to_owned()
     }
 }
 
-impl fmt::Display for Resource {
+impl fmt::Display for RouteResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }

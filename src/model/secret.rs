@@ -4,9 +4,9 @@ use std::fmt;
 
 /// 128 random bits. Each member has its own secret, and sends it to the other members in its reports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Secret([u8; 16]);
+pub struct TunnelSecret([u8; 16]);
 
-impl Secret {
+impl TunnelSecret {
     pub fn new(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
@@ -29,7 +29,7 @@ impl Secret {
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for TunnelSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret")
     }

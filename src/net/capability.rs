@@ -1,6 +1,6 @@
 //! Whether this process may change addresses.
 
-use super::NetError;
+use super::NetlinkError;
 
 /// CAP_NET_ADMIN's bit in a capability mask (linux/capability.h).
 const CAP_NET_ADMIN: u32 = 12;
@@ -8,9 +8,9 @@ const CAP_NET_ADMIN: u32 = 12;
 /// Checks that this process has CAP_NET_ADMIN, which it needs to set addresses. The effective capabilities are read
 /// from `CapEff` in /proc/self/status (capabilities(7)). vipd checks this at startup, because a missing capability
 /// would otherwise go unnoticed until the first failover.
-pub fn may_configure() -> Result<(), NetError> {
-    let status = std::fs::read_to_string("/proc/self/status").map_err(NetError::Capabilities)?;
-    if has_net_admin(&status) { Ok(()) } else { Err(NetError::NotPermitted) }
+pub fn may_configure() -> Result<(), NetlinkError> {
+    let status = std::fs::read_to_string("/proc/self/status").map_err(NetlinkError::Capabilities)?;
+    if has_net_admin(&status) { Ok(()) } else { Err(NetlinkError::NotPermitted) }
 }
 
 fn has_net_admin(status: &str) -> bool {

@@ -11,7 +11,7 @@ use vipd_model::Vip;
 
 /// Why a request to the kernel failed. Each message tells the operator what to do next.
 #[derive(Debug, thiserror::Error)]
-pub enum NetError {
+pub enum NetlinkError {
     #[error(
         "CAP_NET_ADMIN is missing, without it no address can be set: run as root, or grant it with \
          AmbientCapabilities=CAP_NET_ADMIN in the systemd unit"
@@ -45,7 +45,7 @@ pub enum NetError {
 
 /// The kind of request that failed. The meaning of an errno depends on the request.
 #[derive(Clone, Copy, Debug)]
-pub enum Asked<'a> {
+pub enum NetlinkOperation<'a> {
     FindInterface(&'a str),
     List,
     Add(Vip, &'a str),
@@ -57,45 +57,47 @@ pub enum Asked<'a> {
     RemoveRule,
 }
 
-impl Asked<'_> {
+impl NetlinkOperation<'_> {
     fn what(self) -> &'static str {
         match self {
-            Asked::FindInterface(_) => "finding the interface",
-            Asked::List => "listing the addresses",
-            Asked::Add(..) => "setting an address",
-            Asked::Remove => "removing an address",
-            Asked::ListLinks => "listing the interfaces",
-            Asked::ListRoutes => "listing the routes",
-            Asked::ListRules => "listing the routing rules",
-            Asked::AddRule => "setting a routing rule",
-            Asked::RemoveRule => "removing a routing rule",
+            NetlinkOperation::FindInterface(_) => "finding the interface",
+            NetlinkOperation::List => "listing the addresses",
+            NetlinkOperation::Add(..) => "setting an address",
+            NetlinkOperation::Remove => "removing an address",
+            NetlinkOperation::ListLinks => "listing the interfaces",
+            NetlinkOperation::ListRoutes => "listing the routes",
+            NetlinkOperation::ListRules => "listing the routing rules",
+            NetlinkOperation::AddRule => "setting a routing rule",
+            NetlinkOperation::RemoveRule => "removing a routing rule",
         }
     }
 
-    /// Converts the netlink `error` that this request returned into a `NetError`.
-    pub fn failed(self, error: rtnetlink::Error) -> NetError {
+    /// Converts the netlink `error` that this request returned into a `NetlinkError`.
+    pub fn failed(self, error: rtnetlink::Error) -> NetlinkError {
         let rtnetlink::Error::NetlinkError(refusal) = error else {
             return match error {
                 rtnetlink::Error::NetlinkProtoError(
                     NetlinkProtoError::ConnectionClosed | NetlinkProtoError::SocketIo(_),
-                ) => NetError::Closed,
-                source => NetError::Garbled { what: self.what(), source },
+                ) => NetlinkError::Closed,
+                source => NetlinkError::Garbled { what: self.what(), source },
             };
         };
         self.refused(cause_of(&refusal))
     }
 
-    fn refused(self, source: io::Error) -> NetError {
+    fn refused(self, source: io::Error) -> NetlinkError {
         match (Errno::from_io_error(&source), self) {
-            (Some(Errno::PERM), _) => NetError::NotPermitted,
+            (Some(Errno::PERM), _) => NetlinkError::NotPermitted,
             // ERANGE means that the name exceeds the maximum length of an interface name (IFNAMSIZ).
-            (Some(Errno::NODEV | Errno::RANGE), Asked::FindInterface(name))
-            | (Some(Errno::NODEV), Asked::Add(_, name)) => NetError::NoInterface(name.to_owned()),
-            // The kernel returns EACCES while disable_ipv6 is set (addrconf_add_dev in net/ipv6/addrconf.c).
-            (Some(Errno::ACCESS), Asked::Add(vip, name)) if vip.ip().is_ipv6() => {
-                NetError::Ipv6Off { vip, interface: name.to_owned() }
+            (Some(Errno::NODEV | Errno::RANGE), NetlinkOperation::FindInterface(name))
+            | (Some(Errno::NODEV), NetlinkOperation::Add(_, name)) => {
+                NetlinkError::NoInterface(name.to_owned())
             }
-            _ => NetError::Refused { what: self.what(), source },
+            // The kernel returns EACCES while disable_ipv6 is set (addrconf_add_dev in net/ipv6/addrconf.c).
+            (Some(Errno::ACCESS), NetlinkOperation::Add(vip, name)) if vip.ip().is_ipv6() => {
+                NetlinkError::Ipv6Off { vip, interface: name.to_owned() }
+            }
+            _ => NetlinkError::Refused { what: self.what(), source },
         }
     }
 }
@@ -129,13 +131,13 @@ mod tests {
         let v4: Vip = "192.168.77.10/32".parse().unwrap();
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         for (errno, asked, words) in [
-            (Errno::PERM, Asked::Add(v4, "lo"), "CAP_NET_ADMIN"),
-            (Errno::PERM, Asked::Remove, "CAP_NET_ADMIN"),
-            (Errno::NODEV, Asked::FindInterface("eth7"), "interface eth7 does not exist"),
-            (Errno::NODEV, Asked::Add(v4, "eth7"), "interface eth7 does not exist"),
-            (Errno::ACCESS, Asked::Add(v6, "lo"), "net.ipv6.conf.lo.disable_ipv6=0"),
-            (Errno::ACCESS, Asked::Add(v4, "lo"), "setting an address was refused"),
-            (Errno::NOBUFS, Asked::List, "listing the addresses was refused"),
+            (Errno::PERM, NetlinkOperation::Add(v4, "lo"), "CAP_NET_ADMIN"),
+            (Errno::PERM, NetlinkOperation::Remove, "CAP_NET_ADMIN"),
+            (Errno::NODEV, NetlinkOperation::FindInterface("eth7"), "interface eth7 does not exist"),
+            (Errno::NODEV, NetlinkOperation::Add(v4, "eth7"), "interface eth7 does not exist"),
+            (Errno::ACCESS, NetlinkOperation::Add(v6, "lo"), "net.ipv6.conf.lo.disable_ipv6=0"),
+            (Errno::ACCESS, NetlinkOperation::Add(v4, "lo"), "setting an address was refused"),
+            (Errno::NOBUFS, NetlinkOperation::List, "listing the addresses was refused"),
         ] {
             let said = asked.refused(errno.into()).to_string();
             assert!(said.contains(words), "{errno} {asked:?}: {said}");

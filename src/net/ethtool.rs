@@ -16,11 +16,11 @@ use super::loops::outside_interfaces;
 const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A driver's statistics, by name.
-pub type Statistics = BTreeMap<String, u64>;
+pub type EthtoolStatistics = BTreeMap<String, u64>;
 
 /// Reads the statistics of each interface on which packets from the VPC may arrive. Interfaces without driver
 /// statistics are skipped. Fails with `NotFound` if ethtool is not installed.
-pub async fn statistics() -> io::Result<BTreeMap<String, Statistics>> {
+pub async fn statistics() -> io::Result<BTreeMap<String, EthtoolStatistics>> {
     let mut all = BTreeMap::new();
     for interface in outside_interfaces().await.map_err(io::Error::other)? {
         let mut ethtool = Command::new("ethtool");
@@ -34,7 +34,7 @@ pub async fn statistics() -> io::Result<BTreeMap<String, Statistics>> {
 }
 
 /// Each statistic has a line `NAME: VALUE`.
-fn parse(output: &str) -> Statistics {
+fn parse(output: &str) -> EthtoolStatistics {
     let statistic = |line: &str| {
         let (name, value) = line.rsplit_once(':')?;
         Some((name.trim().to_owned(), value.trim().parse().ok()?))

@@ -18,8 +18,8 @@ pub mod sock_diag;
 pub mod survey;
 
 pub use capability::may_configure;
-pub use error::NetError;
-pub use family::Family;
-pub use loops::LoopGuard;
+pub use error::NetlinkError;
+pub use family::IpFamily;
+pub use loops::RoutingLoopGuard;
 #[cfg(debug_assertions)]
 pub use request::fuzz;

@@ -22,9 +22,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::Family;
-use super::NetError;
-use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, LinkChanges, RETRY_PAUSE, subscribe, wait_for_change};
+use super::IpFamily;
+use super::NetlinkError;
+use super::monitor::{
+    LISTING_INTERVAL, LISTING_PAUSE, LinkChangeMonitor, RETRY_PAUSE, subscribe, wait_for_change,
+};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
 use vipd_model::Vip;
 
@@ -41,19 +43,19 @@ const GROUPS: [MulticastGroup; 2] = [MulticastGroup::Ipv4Rule, MulticastGroup::I
 /// Maintains the blackhole rules until `lift` is called. Dropping the guard leaves the rules in the kernel, just as
 /// killing vipd would.
 #[derive(Debug)]
-pub struct LoopGuard {
+pub struct RoutingLoopGuard {
     rules: watch::Receiver<Vec<(Vip, String)>>,
     lift: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl LoopGuard {
+impl RoutingLoopGuard {
     /// Installs the rules for `vips`, and updates them as interfaces appear and disappear. Needs a tokio runtime.
     /// Kernel errors are only logged and retried, because nothing else depends on the rules.
     pub fn set(vips: Vec<Vip>) -> Self {
         let (lift, lifted) = oneshot::channel();
         let (in_place, rules) = watch::channel(Vec::new());
-        let guard = Rules { vips, in_place };
+        let guard = BlackholeRuleInstaller { vips, in_place };
         let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -90,7 +92,7 @@ async fn told(lifted: oneshot::Receiver<()>) {
 
 /// A blackhole rule for one VIP on one interface.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Rule {
+pub struct BlackholeRule {
     pub vip: Vip,
     pub interface: String,
     pub priority: u32,
@@ -98,19 +100,19 @@ pub struct Rule {
 
 /// The attributes of a network interface that this module needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Link {
+pub struct NetworkLink {
     pub index: u32,
     pub name: String,
     /// True for a software device such as a bridge, veth or tunnel. False for an ENI.
     pub is_virtual: bool,
 }
 
-struct Rules {
+struct BlackholeRuleInstaller {
     vips: Vec<Vip>,
     in_place: watch::Sender<Vec<(Vip, String)>>,
 }
 
-impl Rules {
+impl BlackholeRuleInstaller {
     async fn keep(&self) {
         let mut said = String::new();
         let mut monitor = None;
@@ -135,7 +137,7 @@ impl Rules {
             // subscription.
             match &mut monitor {
                 None => {
-                    monitor = subscribe(&GROUPS).ok().zip(LinkChanges::subscribe().ok());
+                    monitor = subscribe(&GROUPS).ok().zip(LinkChangeMonitor::subscribe().ok());
                     if monitor.is_none() {
                         tokio::time::sleep(RETRY_PAUSE).await;
                     }
@@ -157,7 +159,7 @@ impl Rules {
     }
 
     /// Reads the rules once, adds missing ones and removes surplus ones.
-    async fn restore(&self) -> Result<(), NetError> {
+    async fn restore(&self) -> Result<(), NetlinkError> {
         ask(|handle| async move {
             let links = list_links(&handle).await?;
             let gateways = gateways(&list_routes(&handle).await?);
@@ -167,7 +169,7 @@ impl Rules {
                 let found = list_rules(&handle, family).await?;
                 let wanted = match behind_local(&found) {
                     Some(priority) => self.wanted(family, priority, &outside),
-                    None => return Err(NetError::NoLocalRule),
+                    None => return Err(NetlinkError::NoLocalRule),
                 };
                 in_place.extend(wanted.iter().map(|rule| (rule.vip, rule.interface.clone())));
                 let (add, remove) = compare(wanted, self.mine(found));
@@ -185,7 +187,7 @@ impl Rules {
         .await
     }
 
-    async fn take_away(&self) -> Result<(), NetError> {
+    async fn take_away(&self) -> Result<(), NetlinkError> {
         ask(|handle| async move {
             let mut outcome = Ok(());
             for family in self.families() {
@@ -199,26 +201,26 @@ impl Rules {
         .await
     }
 
-    fn families(&self) -> BTreeSet<Family> {
-        self.vips.iter().map(|vip| Family::of(vip.ip())).collect()
+    fn families(&self) -> BTreeSet<IpFamily> {
+        self.vips.iter().map(|vip| IpFamily::of(vip.ip())).collect()
     }
 
-    fn wanted(&self, family: Family, priority: u32, outside: &[String]) -> BTreeSet<Rule> {
-        let vips = self.vips.iter().filter(|vip| Family::of(vip.ip()) == family);
+    fn wanted(&self, family: IpFamily, priority: u32, outside: &[String]) -> BTreeSet<BlackholeRule> {
+        let vips = self.vips.iter().filter(|vip| IpFamily::of(vip.ip()) == family);
         let on = |vip: &Vip| {
             let vip = *vip;
-            outside.iter().map(move |name| Rule { vip, interface: name.clone(), priority })
+            outside.iter().map(move |name| BlackholeRule { vip, interface: name.clone(), priority })
         };
         vips.flat_map(on).collect()
     }
 
     /// Returns the rules in `found` that vipd installed for `self.vips`, in this run or an earlier one. Rules for other
     /// VIPs are skipped, because they may belong to another vipd on this host.
-    fn mine(&self, found: Vec<RuleMessage>) -> Vec<(Rule, RuleMessage)> {
+    fn mine(&self, found: Vec<RuleMessage>) -> Vec<(BlackholeRule, RuleMessage)> {
         found.into_iter().filter_map(|m| Some((self.of_vipd(&m)?, m))).collect()
     }
 
-    fn of_vipd(&self, message: &RuleMessage) -> Option<Rule> {
+    fn of_vipd(&self, message: &RuleMessage) -> Option<BlackholeRule> {
         let (mut vip, mut interface, mut marked) = (None, String::new(), false);
         for attribute in &message.attributes {
             match attribute {
@@ -228,21 +230,21 @@ impl Rules {
                 _ => {}
             }
         }
-        let rule = Rule { vip: vip?, interface, priority: priority(message) };
+        let rule = BlackholeRule { vip: vip?, interface, priority: priority(message) };
         (marked && message.header.action == RuleAction::BlackHole).then_some(rule)
     }
 }
 
 /// Returns the interfaces on which packets from the VPC may arrive: physical devices, and virtual devices that lead to
 /// a gateway. Interfaces to local containers are excluded, so that containers can reach the VIP just as the host can.
-fn outside(links: Vec<Link>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = String> {
-    let inside = |l: &Link| l.name == "lo" || (l.is_virtual && !gateways.contains(&l.index));
+fn outside(links: Vec<NetworkLink>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = String> {
+    let inside = |l: &NetworkLink| l.name == "lo" || (l.is_virtual && !gateways.contains(&l.index));
     links.into_iter().filter(move |l| !inside(l)).map(|l| l.name)
 }
 
 /// Lists the interfaces on which packets from the VPC may arrive. The interface of the preferred default route comes
 /// first.
-pub async fn outside_interfaces() -> Result<Vec<String>, NetError> {
+pub async fn outside_interfaces() -> Result<Vec<String>, NetlinkError> {
     ask(|handle| async move {
         let (mut links, routes) = (list_links(&handle).await?, list_routes(&handle).await?);
         let default = default_interface(&routes);
@@ -326,7 +328,10 @@ fn table(rule: &RuleMessage) -> u32 {
 }
 
 /// Returns the rules to add and the rules to remove. A rule is removed if it is unwanted or a duplicate.
-fn compare<M>(mut wanted: BTreeSet<Rule>, found: Vec<(Rule, M)>) -> (BTreeSet<Rule>, Vec<M>) {
+fn compare<M>(
+    mut wanted: BTreeSet<BlackholeRule>,
+    found: Vec<(BlackholeRule, M)>,
+) -> (BTreeSet<BlackholeRule>, Vec<M>) {
     let surplus = found.into_iter().filter_map(|(rule, m)| (!wanted.remove(&rule)).then_some(m)).collect();
     (wanted, surplus)
 }
@@ -335,8 +340,8 @@ fn compare<M>(mut wanted: BTreeSet<Rule>, found: Vec<(Rule, M)>) -> (BTreeSet<Ru
 mod tests {
     use super::*;
 
-    fn rule(interface: &str, priority: u32) -> Rule {
-        Rule { vip: "192.168.77.10/32".parse().unwrap(), interface: interface.to_owned(), priority }
+    fn rule(interface: &str, priority: u32) -> BlackholeRule {
+        BlackholeRule { vip: "192.168.77.10/32".parse().unwrap(), interface: interface.to_owned(), priority }
     }
 
     fn lookup(table: u8, attributes: Vec<RuleAttribute>) -> RuleMessage {
@@ -380,7 +385,7 @@ mod tests {
 
     #[test]
     fn outside_interfaces_are_physical_or_have_gateways() {
-        let link = |index, name: &str, is_virtual| Link { index, name: name.to_owned(), is_virtual };
+        let link = |index, name: &str, is_virtual| NetworkLink { index, name: name.to_owned(), is_virtual };
         let links = vec![
             link(1, "lo", false),
             link(2, "ens5", false),

@@ -13,7 +13,7 @@ use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use tokio::time::{Instant, sleep_until};
 
-use super::NetError;
+use super::NetlinkError;
 
 /// The minimum pause between two address listings. It limits vipd to 50 listings a second during a burst of changes.
 /// The first listing after an idle period is not delayed.
@@ -39,13 +39,13 @@ const SWEEP: usize = 1024;
 
 /// A stream of notifications from a netlink socket. It yields an item whenever a message arrives or messages are lost,
 /// and ends when the socket fails.
-pub type Monitor = Pin<Box<dyn Stream<Item = ()> + Send>>;
+pub type NetlinkMonitor = Pin<Box<dyn Stream<Item = ()> + Send>>;
 
 /// Subscribes to the netlink multicast `groups`.
 ///
 /// The socket is read only while the stream is polled. So messages wait in the kernel's bounded buffer, and not in
 /// rtnetlink's unbounded queue. If the buffer overflows, the stream yields an item to signal the loss.
-pub fn subscribe(groups: &[MulticastGroup]) -> Result<Monitor, NetError> {
+pub fn subscribe(groups: &[MulticastGroup]) -> Result<NetlinkMonitor, NetlinkError> {
     subscribe_if(groups, |_| true)
 }
 
@@ -53,17 +53,17 @@ pub fn subscribe(groups: &[MulticastGroup]) -> Result<Monitor, NetError> {
 pub fn subscribe_if(
     groups: &[MulticastGroup],
     matters: impl Fn(&RouteNetlinkMessage) -> bool + Send + 'static,
-) -> Result<Monitor, NetError> {
+) -> Result<NetlinkMonitor, NetlinkError> {
     let notify = move |message: Option<_>| ready(message.as_ref().is_none_or(&matters).then_some(()));
     Ok(Box::pin(messages(groups)?.filter_map(notify)))
 }
 
 /// `None` stands for lost messages.
-type Messages = Pin<Box<dyn Stream<Item = Option<RouteNetlinkMessage>> + Send>>;
+type NetlinkMessageStream = Pin<Box<dyn Stream<Item = Option<RouteNetlinkMessage>> + Send>>;
 
-fn messages(groups: &[MulticastGroup]) -> Result<Messages, NetError> {
+fn messages(groups: &[MulticastGroup]) -> Result<NetlinkMessageStream, NetlinkError> {
     let (mut connection, handle, mut messages) =
-        rtnetlink::new_multicast_connection(groups).map_err(NetError::Socket)?;
+        rtnetlink::new_multicast_connection(groups).map_err(NetlinkError::Socket)?;
     let all = stream::poll_fn(move |cx| {
         // Capture `handle` in the closure, because dropping it would close the connection.
         let _ = &handle;
@@ -80,19 +80,19 @@ fn messages(groups: &[MulticastGroup]) -> Result<Messages, NetError> {
 }
 
 /// The changes of all interfaces, for a task that has to list them all after each.
-pub struct LinkChanges {
-    messages: Messages,
+pub struct LinkChangeMonitor {
+    messages: NetlinkMessageStream,
     /// A change waits for the end of the pause.
     has_change: bool,
     paused_until: Instant,
 }
 
-impl LinkChanges {
-    pub fn subscribe() -> Result<Self, NetError> {
+impl LinkChangeMonitor {
+    pub fn subscribe() -> Result<Self, NetlinkError> {
         Ok(Self::of(messages(&[MulticastGroup::Link])?))
     }
 
-    fn of(messages: Messages) -> Self {
+    fn of(messages: NetlinkMessageStream) -> Self {
         Self { messages, has_change: false, paused_until: Instant::now() }
     }
 
@@ -134,7 +134,7 @@ fn is_about_tunnel(message: &RouteNetlinkMessage) -> bool {
 }
 
 /// Waits up to `wait` for a change notification. Returns false if the monitor socket has failed.
-pub async fn wait_for_change(monitor: &mut Monitor, wait: Duration) -> bool {
+pub async fn wait_for_change(monitor: &mut NetlinkMonitor, wait: Duration) -> bool {
     match tokio::time::timeout(wait, monitor.next()).await {
         Ok(Some(())) => {
             sweep(monitor);
@@ -168,7 +168,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
             message
         });
-        let mut links = LinkChanges::of(Box::pin(changes));
+        let mut links = LinkChangeMonitor::of(Box::pin(changes));
         let (end, mut count) = (Instant::now() + Duration::from_secs(10), 0);
         while links.next().await && Instant::now() < end {
             links.sweep();

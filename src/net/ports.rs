@@ -12,7 +12,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
-use super::service::{Bind, File, OwnPorts, Service, Wanted};
+use super::service::{
+    FrontendBind, HaproxyServiceConfig, OwnServicePorts, ServiceEndpoints, WantedServicePorts,
+};
 use super::{nat, sock_diag, survey};
 use vipd_model::{PORTS_MAX, Vip};
 
@@ -22,13 +24,17 @@ pub const ADDRESSES_MAX: usize = 2 * PORTS_MAX;
 /// The 32-bit IPv6 prefix of EC2's own services, such as the instance metadata service.
 const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
-/// The interface to the kernel. [`KernelProber`] implements it.
-pub trait Prober: Send + Sync + 'static {
+/// The interface to the kernel. [`KernelPortProber`] implements it.
+pub trait PortProber: Send + Sync + 'static {
     /// Reads HAProxy's configuration.
-    fn file(&self) -> impl Future<Output = File> + Send;
+    fn file(&self) -> impl Future<Output = HaproxyServiceConfig> + Send;
 
     /// Returns the socket addresses at which other members can probe this member. A VIP does not count.
-    fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> impl Future<Output = OwnPorts> + Send;
+    fn own_ports(
+        &self,
+        wanted: WantedServicePorts,
+        binds: &[FrontendBind],
+    ) -> impl Future<Output = OwnServicePorts> + Send;
 
     /// Returns those of `ports` that this host's NAT may lead elsewhere.
     fn redirected(&self, ports: BTreeSet<u16>) -> impl Future<Output = BTreeSet<u16>> + Send;
@@ -49,29 +55,29 @@ pub trait Prober: Send + Sync + 'static {
 
     /// Returns the clients that are connected to the VIPs or to `private_ips`, or `None` if the sockets cannot be
     /// listed.
-    fn clients(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Option<Clients>> + Send;
+    fn clients(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Option<ClientsByPort>> + Send;
 }
 
 /// The clients' socket addresses, grouped by the local port that they connected to. A client is listed once its
 /// handshake has completed, and is still listed just after its connection closes.
-pub type Clients = BTreeMap<u16, BTreeSet<SocketAddr>>;
+pub type ClientsByPort = BTreeMap<u16, BTreeSet<SocketAddr>>;
 
-pub struct KernelProber {
+pub struct KernelPortProber {
     pub vips: Vec<Vip>,
     pub has_elastic_ips: bool,
     /// The address of this member's peer port.
     pub peer: SocketAddr,
-    pub read_file: fn() -> File,
+    pub read_file: fn() -> HaproxyServiceConfig,
 }
 
-impl Prober for KernelProber {
-    async fn file(&self) -> File {
+impl PortProber for KernelPortProber {
+    async fn file(&self) -> HaproxyServiceConfig {
         tokio::task::spawn_blocking(self.read_file).await.unwrap_or_default()
     }
 
-    async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {
-        let Ok(network) = survey::network().await else { return OwnPorts::default() };
-        let service = Service { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds };
+    async fn own_ports(&self, wanted: WantedServicePorts, binds: &[FrontendBind]) -> OwnServicePorts {
+        let Ok(network) = survey::network().await else { return OwnServicePorts::default() };
+        let service = ServiceEndpoints { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds };
         service.own_ports(&wanted, self.peer.ip(), &network)
     }
 
@@ -91,7 +97,7 @@ impl Prober for KernelProber {
         if is_of_a_host(&address.ip()) { ask(address, patience).await } else { None }
     }
 
-    async fn clients(&self, mut served: Vec<IpAddr>) -> Option<Clients> {
+    async fn clients(&self, mut served: Vec<IpAddr>) -> Option<ClientsByPort> {
         served.extend(self.vips.iter().map(|vip| vip.ip()));
         tokio::task::spawn_blocking(move || clients(&served)).await.ok()?.ok()
     }
@@ -140,8 +146,8 @@ pub fn count_connections(ports: &[RangeInclusive<u16>]) -> io::Result<u64> {
     Ok(count)
 }
 
-fn clients(served: &[IpAddr]) -> io::Result<Clients> {
-    let mut found = Clients::new();
+fn clients(served: &[IpAddr]) -> io::Result<ClientsByPort> {
+    let mut found = ClientsByPort::new();
     let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;
     sock_diag::list(states, |socket| {
         let id = &socket.header.socket_id;

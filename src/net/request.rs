@@ -18,11 +18,11 @@ use rtnetlink::{AddressMessageBuilder, RouteMessageBuilder, RuleMessageBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-pub use self::handle::Handle;
-use super::Family;
-use super::NetError;
-use super::error::{Asked, is_absent, is_there};
-use super::loops::{Link, Rule};
+pub use self::handle::NetlinkHandle;
+use super::IpFamily;
+use super::NetlinkError;
+use super::error::{NetlinkOperation, is_absent, is_there};
+use super::loops::{BlackholeRule, NetworkLink};
 use vipd_model::Vip;
 use vipd_runtime::fault;
 
@@ -43,15 +43,15 @@ static SENDER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 
 /// Runs `work` on a new netlink socket, for at most `NETLINK_TIMEOUT`. Opening a socket takes only a few microseconds.
 /// With a shared socket we would have to track responses that never arrived, and reopen the socket when it breaks.
-pub async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
+pub async fn ask<T, F>(work: impl FnOnce(NetlinkHandle) -> F) -> Result<T, NetlinkError>
 where
-    F: Future<Output = Result<T, NetError>>,
+    F: Future<Output = Result<T, NetlinkError>>,
 {
-    let sender = SENDER.as_ref().map_err(|error| NetError::Socket(error.kind().into()))?;
+    let sender = SENDER.as_ref().map_err(|error| NetlinkError::Socket(error.kind().into()))?;
     // `_unasked` keeps the connection open after `work` has dropped the handle.
     let (connection, handle, _unasked) = {
         let _on_its_reactor = sender.enter();
-        Handle::open().map_err(NetError::Socket)?
+        NetlinkHandle::open().map_err(NetlinkError::Socket)?
     };
     let send = async {
         fault!("net.send");
@@ -65,20 +65,24 @@ where
         tokio::select! {
             biased;
             answer = work(handle) => answer,
-            _ = sending.join_next() => Err(NetError::Closed),
+            _ = sending.join_next() => Err(NetlinkError::Closed),
         }
     };
-    tokio::time::timeout(NETLINK_TIMEOUT, asked).await.unwrap_or(Err(NetError::Timeout(NETLINK_TIMEOUT)))
+    tokio::time::timeout(NETLINK_TIMEOUT, asked).await.unwrap_or(Err(NetlinkError::Timeout(NETLINK_TIMEOUT)))
 }
 
 /// The interface's index. The name is looked up for each request, because an interface can be deleted and created again
 /// under the same name.
-pub async fn find_interface(handle: &Handle, name: &str) -> Result<u32, NetError> {
+pub async fn find_interface(handle: &NetlinkHandle, name: &str) -> Result<u32, NetlinkError> {
     let mut wanted = without_statistics();
     wanted.attributes.push(LinkAttribute::IfName(name.to_owned()));
-    match handle.get(Message::GetLink(wanted)).await.map_err(|e| Asked::FindInterface(name).failed(e))? {
+    match handle
+        .get(Message::GetLink(wanted))
+        .await
+        .map_err(|e| NetlinkOperation::FindInterface(name).failed(e))?
+    {
         Some(Message::NewLink(link)) => Ok(link.header.index),
-        _ => Err(NetError::NoInterface(name.to_owned())),
+        _ => Err(NetlinkError::NoInterface(name.to_owned())),
     }
 }
 
@@ -90,7 +94,11 @@ fn without_statistics() -> LinkMessage {
 
 /// Returns the kernel's address entries for `vips` on interface `index`. The prefix length is ignored, because it does
 /// not affect whether the kernel accepts packets for the address.
-pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip, AddressMessage)>, NetError> {
+pub async fn list(
+    handle: &NetlinkHandle,
+    index: u32,
+    vips: &[Vip],
+) -> Result<Vec<(Vip, AddressMessage)>, NetlinkError> {
     let mut found = Vec::new();
     for message in addresses(handle, index).await? {
         let Some(ip) = local(&message) else { continue };
@@ -102,7 +110,7 @@ pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip,
 }
 
 /// The addresses of global scope on the interface with this index.
-pub async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, NetError> {
+pub async fn list_global(handle: &NetlinkHandle, index: u32) -> Result<Vec<IpAddr>, NetlinkError> {
     let all = addresses(handle, index).await?;
     Ok(all
         .iter()
@@ -111,13 +119,13 @@ pub async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, Net
         .collect())
 }
 
-async fn addresses(handle: &Handle, index: u32) -> Result<Vec<AddressMessage>, NetError> {
+async fn addresses(handle: &NetlinkHandle, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
     let all = handle.dump(Message::GetAddress(AddressMessage::default())).await;
     let of_interface = |entry| match entry {
         Message::NewAddress(address) if address.header.index == index => Some(address),
         _ => None,
     };
-    Ok(all.map_err(|e| Asked::List.failed(e))?.into_iter().filter_map(of_interface).collect())
+    Ok(all.map_err(|e| NetlinkOperation::List.failed(e))?.into_iter().filter_map(of_interface).collect())
 }
 
 /// Returns the local address in `message`. On a point-to-point link IFA_ADDRESS is the other end's address, and
@@ -143,13 +151,13 @@ pub fn valid_s(message: &AddressMessage) -> u32 {
 /// Adds the address, or renews it if it exists. A `lifetime_s` of 0 makes the address permanent, even if it already
 /// exists with a finite lifetime.
 pub async fn set(
-    handle: &Handle,
+    handle: &NetlinkHandle,
     index: u32,
     vip: Vip,
     prefix_len: u8,
     interface: &str,
     lifetime_s: u32,
-) -> Result<(), NetError> {
+) -> Result<(), NetlinkError> {
     let mut message =
         AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(vip.ip(), prefix_len).build();
     if vip.ip().is_ipv6() {
@@ -163,27 +171,30 @@ pub async fn set(
     // IPv6 avoids a deprecated address as a source (RFC 6724, rule 3), and still accepts connections to it.
     lifetime.ifa_preferred = if vip.ip().is_ipv6() { 0 } else { lifetime.ifa_valid };
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-    handle.replace(Message::NewAddress(message)).await.map_err(|e| Asked::Add(vip, interface).failed(e))
+    handle
+        .replace(Message::NewAddress(message))
+        .await
+        .map_err(|e| NetlinkOperation::Add(vip, interface).failed(e))
 }
 
 /// Whether the kernel delivers packets for `vip` on interface `index` to this host. It refuses the question if it has no
 /// route at all.
-pub async fn is_local(handle: &Handle, index: u32, vip: Vip) -> bool {
+pub async fn is_local(handle: &NetlinkHandle, index: u32, vip: Vip) -> bool {
     let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(vip.ip(), vip.prefix_len());
     let found = handle.get(Message::GetRoute(route.output_interface(index).build())).await;
     matches!(found, Ok(Some(Message::NewRoute(route))) if route.header.kind == RouteType::Local)
 }
 
 /// Removes an address entry returned by [`list`]. Succeeds if the entry is already gone.
-pub async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetError> {
+pub async fn remove(handle: &NetlinkHandle, found: AddressMessage) -> Result<(), NetlinkError> {
     match handle.change(Message::DelAddress(found)).await {
-        Err(error) if !is_absent(&error) => Err(Asked::Remove.failed(error)),
+        Err(error) if !is_absent(&error) => Err(NetlinkOperation::Remove.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 /// The kernel's entries for all network interfaces.
-pub async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, rtnetlink::Error> {
+pub async fn links(handle: &NetlinkHandle) -> Result<Vec<LinkMessage>, rtnetlink::Error> {
     let all = handle.dump(Message::GetLink(without_statistics())).await?;
     Ok(all
         .into_iter()
@@ -192,9 +203,9 @@ pub async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, rtnetlink::Error
 }
 
 /// Lists all network interfaces.
-pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
+pub async fn list_links(handle: &NetlinkHandle) -> Result<Vec<NetworkLink>, NetlinkError> {
     let mut found = Vec::new();
-    for message in links(handle).await.map_err(|e| Asked::ListLinks.failed(e))? {
+    for message in links(handle).await.map_err(|e| NetlinkOperation::ListLinks.failed(e))? {
         let (mut name, mut is_virtual) = (None, false);
         for attribute in message.attributes {
             match attribute {
@@ -205,18 +216,22 @@ pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
                 _ => {}
             }
         }
-        found.extend(name.map(|name| Link { index: message.header.index, name, is_virtual }));
+        found.extend(name.map(|name| NetworkLink { index: message.header.index, name, is_virtual }));
     }
     Ok(found)
 }
 
 /// Lists the IPv4 and IPv6 routes in all of the kernel's routing tables.
-pub async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
+pub async fn list_routes(handle: &NetlinkHandle) -> Result<Vec<RouteMessage>, NetlinkError> {
     let mut found = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let mut wanted = RouteMessage::default();
         wanted.header.address_family = family;
-        for entry in handle.dump(Message::GetRoute(wanted)).await.map_err(|e| Asked::ListRoutes.failed(e))? {
+        for entry in handle
+            .dump(Message::GetRoute(wanted))
+            .await
+            .map_err(|e| NetlinkOperation::ListRoutes.failed(e))?
+        {
             if let Message::NewRoute(route) = entry {
                 found.push(route);
             }
@@ -225,13 +240,14 @@ pub async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError>
     Ok(found)
 }
 
-pub async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessage>, NetError> {
+pub async fn list_rules(handle: &NetlinkHandle, family: IpFamily) -> Result<Vec<RuleMessage>, NetlinkError> {
     let mut wanted = RuleMessage::default();
     wanted.header.family = match family {
-        Family::V4 => AddressFamily::Inet,
-        Family::V6 => AddressFamily::Inet6,
+        IpFamily::V4 => AddressFamily::Inet,
+        IpFamily::V6 => AddressFamily::Inet6,
     };
-    let all = handle.dump(Message::GetRule(wanted)).await.map_err(|e| Asked::ListRules.failed(e))?;
+    let all =
+        handle.dump(Message::GetRule(wanted)).await.map_err(|e| NetlinkOperation::ListRules.failed(e))?;
     Ok(all
         .into_iter()
         .filter_map(|entry| if let Message::NewRule(rule) = entry { Some(rule) } else { None })
@@ -239,7 +255,11 @@ pub async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessa
 }
 
 /// Adds a routing rule, like `ip rule add iif DEV to VIP blackhole`. Succeeds if the rule already exists.
-pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> Result<(), NetError> {
+pub async fn add_rule(
+    handle: &NetlinkHandle,
+    rule: &BlackholeRule,
+    protocol: RouteProtocol,
+) -> Result<(), NetlinkError> {
     let message = RuleMessageBuilder::<IpAddr>::new()
         .destination_prefix(rule.vip.ip(), rule.vip.prefix_len())
         .input_interface(&rule.interface)
@@ -248,15 +268,15 @@ pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> 
         .table_id(RouteHeader::RT_TABLE_UNSPEC.into())
         .action(RuleAction::BlackHole);
     match handle.create(Message::NewRule(message.build())).await {
-        Err(error) if !is_there(&error) => Err(Asked::AddRule.failed(error)),
+        Err(error) if !is_there(&error) => Err(NetlinkOperation::AddRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 /// Removes a rule returned by [`list_rules`]. Succeeds if the rule is already gone.
-pub async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetError> {
+pub async fn remove_rule(handle: &NetlinkHandle, found: RuleMessage) -> Result<(), NetlinkError> {
     match handle.change(Message::DelRule(found)).await {
-        Err(error) if !is_absent(&error) => Err(Asked::RemoveRule.failed(error)),
+        Err(error) if !is_absent(&error) => Err(NetlinkOperation::RemoveRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }

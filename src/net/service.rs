@@ -5,20 +5,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use super::ports::is_of_a_host;
-use super::survey::Network;
-use vipd_model::{CheckIntervals, Lack, PORTS_MAX, Part, PartState, Vip};
+use super::survey::HostNetworkSnapshot;
+use vipd_model::{BackendCheckIntervals, PORTS_MAX, PartFault, ServicePart, ServicePartState, Vip};
 
 /// What HAProxy's configuration says about the service.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct File {
+pub struct HaproxyServiceConfig {
     /// The `bind` lines that may be meant for clients.
-    pub binds: Vec<Bind>,
-    pub check_intervals: CheckIntervals,
+    pub binds: Vec<FrontendBind>,
+    pub check_intervals: BackendCheckIntervals,
 }
 
 /// An address in one of HAProxy's `bind` lines.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bind {
+pub struct FrontendBind {
     /// `None` for a wildcard, a host name, or a variable whose value is unknown.
     pub ip: Option<IpAddr>,
     pub ports: RangeInclusive<u16>,
@@ -28,7 +28,7 @@ pub struct Bind {
 
 /// What the running member knows about the ports that it should offer.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct WantedServicePorts {
     /// `health.service_ports`
     pub named: BTreeSet<u16>,
     /// The secondary addresses on which the Elastic IPs arrive.
@@ -37,33 +37,39 @@ pub struct Wanted {
 
 /// This member's service ports.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct OwnPorts {
+pub struct OwnServicePorts {
     /// Where the other members can probe them.
     pub addresses: Vec<SocketAddr>,
     /// What the sockets show of the declared parts. Empty if no port is named.
-    pub parts: BTreeMap<Part, PartState>,
+    pub parts: BTreeMap<ServicePart, ServicePartState>,
     /// The frontends that bind them. `None` if HAProxy's configuration does not tell.
     pub frontends: Option<BTreeSet<String>>,
 }
 
 /// What clients connect to.
-pub struct Service<'a> {
+pub struct ServiceEndpoints<'a> {
     pub vips: &'a [Vip],
     pub has_elastic_ips: bool,
     /// Empty if HAProxy's configuration cannot be read.
-    pub binds: &'a [Bind],
+    pub binds: &'a [FrontendBind],
 }
 
-impl Service<'_> {
+impl ServiceEndpoints<'_> {
     /// The service ports of a file without `health.service_ports`: the first port of each `bind` line that clients can
     /// reach.
     pub fn derived_ports(&self) -> BTreeSet<u16> {
-        let is_for_clients = |bind: &&Bind| self.has_elastic_ips || bind.ip.is_none_or(|ip| self.is_vip(ip));
+        let is_for_clients =
+            |bind: &&FrontendBind| self.has_elastic_ips || bind.ip.is_none_or(|ip| self.is_vip(ip));
         self.binds.iter().filter(is_for_clients).map(|bind| *bind.ports.start()).collect()
     }
 
     /// Offers the lowest [`PORTS_MAX`] service ports to the probes: at one own address for each IP version that clients use.
-    pub fn own_ports(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> OwnPorts {
+    pub fn own_ports(
+        &self,
+        wanted: &WantedServicePorts,
+        peer: IpAddr,
+        network: &HostNetworkSnapshot,
+    ) -> OwnServicePorts {
         // The secondary addresses come first, because the clients of an Elastic IP arrive there.
         let all = wanted.private_ips.iter().chain([&peer]).chain(&network.addresses).copied();
         let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();
@@ -82,9 +88,10 @@ impl Service<'_> {
         let probed = ports.iter().copied().take(if wanted.named.is_empty() { usize::MAX } else { PORTS_MAX });
         let found = probed.map(addresses_of).filter(|addresses| !addresses.is_empty());
         let parts = self.parts(wanted, &own, network);
-        let is_served =
-            |port: &u16| parts.get(&Part::Port(*port)).is_none_or(|state| *state == PartState::Served);
-        OwnPorts {
+        let is_served = |port: &u16| {
+            parts.get(&ServicePart::Port(*port)).is_none_or(|state| *state == ServicePartState::Served)
+        };
+        OwnServicePorts {
             addresses: found.take(PORTS_MAX).flatten().collect(),
             frontends: self.frontends_of(ports.into_iter().filter(is_served)),
             parts,
@@ -103,29 +110,38 @@ impl Service<'_> {
     }
 
     /// A named port needs at least one address, and an address for clients needs at least one named port.
-    fn parts(&self, wanted: &Wanted, own: &[IpAddr], network: &Network) -> BTreeMap<Part, PartState> {
+    fn parts(
+        &self,
+        wanted: &WantedServicePorts,
+        own: &[IpAddr],
+        network: &HostNetworkSnapshot,
+    ) -> BTreeMap<ServicePart, ServicePartState> {
         if wanted.named.is_empty() {
             return BTreeMap::new();
         }
         let for_clients = || self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
         let of_port = |port: u16| {
             if for_clients().any(|ip| network.listens(ip, port)) {
-                PartState::Served
+                ServicePartState::Served
             } else if own.iter().any(|ip| network.listens(*ip, port) && self.may_bind(*ip, port)) {
-                PartState::HostOnly
+                ServicePartState::HostOnly
             } else {
-                PartState::Lacking(Lack::Unbound)
+                ServicePartState::Lacking(PartFault::Unbound)
             }
         };
         let of_addresses = |ips: &[IpAddr]| {
             let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, *port));
-            if ips.iter().all(has_port) { PartState::Served } else { PartState::Lacking(Lack::Unbound) }
+            if ips.iter().all(has_port) {
+                ServicePartState::Served
+            } else {
+                ServicePartState::Lacking(PartFault::Unbound)
+            }
         };
         let mut parts: BTreeMap<_, _> =
-            wanted.named.iter().map(|&port| (Part::Port(port), of_port(port))).collect();
-        parts.extend(self.vips.iter().map(|vip| (Part::Vip(*vip), of_addresses(&[vip.ip()]))));
+            wanted.named.iter().map(|&port| (ServicePart::Port(port), of_port(port))).collect();
+        parts.extend(self.vips.iter().map(|vip| (ServicePart::Vip(*vip), of_addresses(&[vip.ip()]))));
         if !wanted.private_ips.is_empty() {
-            parts.insert(Part::ElasticIps, of_addresses(&wanted.private_ips));
+            parts.insert(ServicePart::ElasticIps, of_addresses(&wanted.private_ips));
         }
         parts
     }
@@ -144,29 +160,31 @@ impl Service<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::Listener;
+    use crate::survey::ListeningSocket;
 
     const VIP: &str = "192.168.77.10";
     const OWN: &str = "10.0.1.10";
 
     /// `binds` and `sockets` are written as `IP:PORT`.
-    fn own_ports(named: &[u16], binds: &[&str], sockets: &[&str]) -> OwnPorts {
+    fn own_ports(named: &[u16], binds: &[&str], sockets: &[&str]) -> OwnServicePorts {
         let parse = |text: &&str| {
             let text = text.replace("VIP", VIP).replace("OWN", OWN).replace('*', "0.0.0.0");
             text.parse::<SocketAddr>().unwrap()
         };
-        let bind = |at: SocketAddr| Bind {
+        let bind = |at: SocketAddr| FrontendBind {
             ip: Some(at.ip()).filter(|ip| !ip.is_unspecified()),
             ports: at.port()..=at.port(),
             frontend: format!("on-{}", at.port()),
         };
-        let binds: Vec<Bind> = binds.iter().map(parse).map(bind).collect();
-        let listener = |address| Listener { address, v6only: false, interface: None };
-        let network =
-            Network { listeners: sockets.iter().map(parse).map(listener).collect(), ..Network::default() };
+        let binds: Vec<FrontendBind> = binds.iter().map(parse).map(bind).collect();
+        let listener = |address| ListeningSocket { address, v6only: false, interface: None };
+        let network = HostNetworkSnapshot {
+            listeners: sockets.iter().map(parse).map(listener).collect(),
+            ..HostNetworkSnapshot::default()
+        };
         let vips = [format!("{VIP}/32").parse().unwrap()];
-        let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
-        let wanted = Wanted { named: named.iter().copied().collect(), private_ips: vec![] };
+        let service = ServiceEndpoints { vips: &vips, has_elastic_ips: false, binds: &binds };
+        let wanted = WantedServicePorts { named: named.iter().copied().collect(), private_ips: vec![] };
         service.own_ports(&wanted, OWN.parse().unwrap(), &network)
     }
 
@@ -193,7 +211,7 @@ mod tests {
 
     /// The states of the named ports, and then that of the VIP.
     fn states(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<&'static str> {
-        own_ports(named, binds, sockets).parts.into_values().map(PartState::into_str).collect()
+        own_ports(named, binds, sockets).parts.into_values().map(ServicePartState::into_str).collect()
     }
 
     #[test]

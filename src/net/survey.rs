@@ -9,19 +9,19 @@ use rustix::net::{AddressFamily, SocketType, netdevice};
 
 use super::loops::outside_interfaces;
 use super::request::{ask, find_interface, list_global};
-use super::{NetError, sock_diag};
+use super::{NetlinkError, sock_diag};
 
 /// A snapshot of this host's network state, read from the kernel.
 #[derive(Clone, Default, Debug)]
-pub struct Network {
-    pub listeners: Vec<Listener>,
+pub struct HostNetworkSnapshot {
+    pub listeners: Vec<ListeningSocket>,
     /// The interfaces on which packets from the VPC may arrive.
     pub outside: Vec<String>,
     /// The addresses of global scope on those interfaces.
     pub addresses: Vec<IpAddr>,
 }
 
-impl Network {
+impl HostNetworkSnapshot {
     pub fn listens(&self, ip: IpAddr, port: u16) -> bool {
         self.listeners.iter().any(|socket| socket.address.port() == port && socket.covers(ip))
     }
@@ -29,7 +29,7 @@ impl Network {
 
 /// A TCP socket that listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listener {
+pub struct ListeningSocket {
     pub address: SocketAddr,
     /// True if the socket accepts only IPv6 connections (ipv6(7), IPV6_V6ONLY).
     pub v6only: bool,
@@ -37,7 +37,7 @@ pub struct Listener {
     pub interface: Option<String>,
 }
 
-impl Listener {
+impl ListeningSocket {
     /// Whether the socket's address is `ip`, or a wildcard that includes `ip`.
     pub fn covers(&self, ip: IpAddr) -> bool {
         match self.address.ip() {
@@ -48,13 +48,13 @@ impl Listener {
     }
 }
 
-pub async fn network() -> io::Result<Network> {
+pub async fn network() -> io::Result<HostNetworkSnapshot> {
     let outside = outside_interfaces().await.map_err(io::Error::other)?;
     let addresses = addresses(&outside).await.map_err(io::Error::other)?;
-    Ok(Network { listeners: listeners().await?, outside, addresses })
+    Ok(HostNetworkSnapshot { listeners: listeners().await?, outside, addresses })
 }
 
-async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, NetError> {
+async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, NetlinkError> {
     ask(|handle| async move {
         let mut found = Vec::new();
         for name in interfaces {
@@ -66,7 +66,7 @@ async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, NetError> {
 }
 
 /// Every TCP socket that listens in this network namespace.
-pub async fn listeners() -> io::Result<Vec<Listener>> {
+pub async fn listeners() -> io::Result<Vec<ListeningSocket>> {
     let list = || {
         let mut found = Vec::new();
         sock_diag::list(StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
@@ -75,9 +75,9 @@ pub async fn listeners() -> io::Result<Vec<Listener>> {
     tokio::task::spawn_blocking(list).await?
 }
 
-fn listener(socket: &InetResponse) -> Listener {
+fn listener(socket: &InetResponse) -> ListeningSocket {
     let id = &socket.header.socket_id;
-    Listener {
+    ListeningSocket {
         address: SocketAddr::new(id.source_address.to_canonical(), id.source_port),
         v6only: socket.nlas.contains(&Nla::SkV6Only(true)),
         interface: (id.interface_id != 0).then(|| interface_name(id.interface_id)),

@@ -34,45 +34,45 @@ use parking_lot::Mutex;
 use strum::VariantArray as _;
 use tokio::sync::{mpsc, watch};
 
-use self::choices::Choices;
-use self::failures::Failures;
-use self::held_moves::HeldMoves;
-pub use self::inputs::Inputs;
-use self::inputs::Update;
-use self::lease_low::LeaseLow;
-use self::log::Lasting;
-use self::parts::Parts;
-use self::requests::Requests;
+use self::choices::RecentTargetChoices;
+use self::failures::CallFailureLog;
+use self::held_moves::HeldMoveLog;
+pub use self::inputs::DriverInputs;
+use self::inputs::InputUpdate;
+use self::lease_low::RemainingLeaseMinimum;
+use self::log::ProblemDebouncer;
+use self::parts::ServiceChangeLog;
+use self::requests::PendingOperatorRequests;
 use crate::metrics::Metrics;
-use crate::report::Received;
-use crate::rpc::admin_handler::Query;
-use crate::rpc::http::Readiness;
-use crate::rpc::status::LastExit;
-use crate::rpc::status::{LocalHost, View};
-use crate::systemd::Pulse;
-use crate::timeline::{OutageWatch, Timeline};
+use crate::report::ReceivedReport;
+use crate::rpc::admin_handler::DriverQuery;
+use crate::rpc::http::MemberReadiness;
+use crate::rpc::status::LastMemberExit;
+use crate::rpc::status::{LocalHostInfo, StatusInputs};
+use crate::systemd::EventLoopCounter;
+use crate::timeline::{EventTimeline, OutageRecorder};
 use vipd_api::proto;
 use vipd_cloud_traits::Cloud;
-use vipd_config::{Config, InForce};
-use vipd_datapath::Interface;
+use vipd_config::{ActiveConfig, Config};
+use vipd_datapath::VipInterface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{
-    Change, Effect, Engine, Event, Exit, Gate, Now, Permit, ProbePlan, RelayPlan, RelayView, Request,
-    Settings, Stop, Tunable,
+    ControlRequest, Effect, Engine, Event, ExitReason, Gate, MemberSettings, MembershipChange, Permit,
+    PortProbePlan, RelayPlan, RelayView, ReloadableSettings, StepTime, StopScope,
 };
 use vipd_engine::ledger::cause;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
-use vipd_model::{Incarnation, Member, Name, ServiceCounts, Vip};
-use vipd_net::NetError;
-use vipd_raft::{Consensus, Heard};
+use vipd_model::route::{CloudError, Ec2RequestStamp, FencingReason, RouteSwap, SwapOutcome, UnmanagedRoute};
+use vipd_model::{Incarnation, MemberDescription, Name, ServiceCounts, Vip};
+use vipd_net::NetlinkError;
+use vipd_raft::{Consensus, ReceivedReports};
 use vipd_runtime as runtime;
-use vipd_runtime::change_log::ChangeLog;
+use vipd_runtime::change_log::ChangeLogLimiter;
 use vipd_runtime::clock;
 use vipd_runtime::dns;
 use vipd_runtime::fault;
-use vipd_runtime::lasting_fault::LastingFault;
-use vipd_transport::tls::Credentials;
+use vipd_runtime::lasting_fault::FaultLogLimiter;
+use vipd_transport::tls::TlsCredentials;
 
 /// The capacity of the event queue. It holds two seconds of acknowledgements from six members at the fastest timing
 /// profile.
@@ -82,25 +82,25 @@ pub const EVENTS_MAX: usize = 1024;
 pub const QUERIES_MAX: usize = 64;
 
 /// The adapters of one member, and the state that the driver shares with them.
-pub struct Adapters<C, N> {
-    pub config: InForce,
-    pub local_host: LocalHost,
+pub struct DriverAdapters<C, N> {
+    pub config: ActiveConfig,
+    pub local_host: LocalHostInfo,
     pub consensus: Consensus,
     pub gate: Arc<Gate>,
     pub cloud: Arc<C>,
     pub addresses: N,
     pub metrics: Metrics,
-    pub timeline: Timeline,
+    pub timeline: EventTimeline,
     /// `None` without TLS.
-    pub credentials: Option<Arc<Credentials>>,
+    pub credentials: Option<Arc<TlsCredentials>>,
     /// Feeds the watchdog.
-    pub pulse: Pulse,
+    pub loop_counter: EventLoopCounter,
     /// Sends the current plan to the relay task.
     pub relay: watch::Sender<RelayPlan>,
     /// Sends the current plan to the task that probes the service ports.
-    pub probes: watch::Sender<ProbePlan>,
+    pub probes: watch::Sender<PortProbePlan>,
     /// The routes for the VIPs in tables that vipd does not manage.
-    pub unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+    pub unmanaged_routes: watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.
     pub blockers: watch::Receiver<Vec<proto::Blocker>>,
     /// What this member knows of HAProxy's files.
@@ -108,66 +108,66 @@ pub struct Adapters<C, N> {
     /// The figures that `status` shows of this member's service. The next report takes them along, so they are no event.
     pub counts: watch::Receiver<Option<ServiceCounts>>,
     /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
-    pub stamp: watch::Sender<Stamp>,
+    pub stamp: watch::Sender<Ec2RequestStamp>,
     /// The driver's event queue. Spawned tasks send their results here.
     pub events: mpsc::Sender<Event>,
 }
 
 /// Runs the event loop of one member until shutdown. If the member owns the VIP, it hands over before it exits.
-pub struct Driver<C, N> {
-    adapters: Adapters<C, N>,
+pub struct EngineDriver<C, N> {
+    adapters: DriverAdapters<C, N>,
     engine: Engine,
-    requests: Requests,
+    requests: PendingOperatorRequests,
     /// Each member's last report, as it arrived and as the engine got it.
-    last_reports: BTreeMap<Name, Received>,
-    heard: Heard,
+    last_reports: BTreeMap<Name, ReceivedReport>,
+    wire_reports: ReceivedReports,
     /// The last exit of each other member's process.
-    exits: BTreeMap<Name, LastExit>,
-    readiness: watch::Sender<Readiness>,
+    exits: BTreeMap<Name, LastMemberExit>,
+    readiness: watch::Sender<MemberReadiness>,
     /// Whether this member was in service when it last had a majority.
     was_in_service: bool,
-    exit: Option<Exit>,
+    exit: Option<ExitReason>,
     /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: vipd_model::Time,
     /// When the report was last updated. `shown_in_quarantine` is the quarantine state at that time.
-    shown: vipd_model::Time,
-    shown_in_quarantine: bool,
-    state_logged: vipd_model::Time,
+    published_at: vipd_model::Time,
+    was_quarantined_when_published: bool,
+    state_logged_at: vipd_model::Time,
     /// The target of the last move that was logged as waiting. Used to avoid logging the same move twice.
-    waits_for: Option<Name>,
-    held_moves: HeldMoves,
-    parts: Parts,
-    choices: Choices,
+    waiting_move_target: Option<Name>,
+    held_move_log: HeldMoveLog,
+    part_log: ServiceChangeLog,
+    recent_choices: RecentTargetChoices,
     /// The verdict about the clients, since this member has become the owner.
-    verdict: ChangeLog<&'static str>,
-    outages: OutageWatch,
+    verdict_log: ChangeLogLimiter<&'static str>,
+    outages: OutageRecorder,
     /// When the clients have to be judged again.
-    clients_due: vipd_model::Time,
-    clients_paused_until: vipd_model::Time,
+    verdict_due: vipd_model::Time,
+    verdict_paused_until: vipd_model::Time,
     frozen_since: Option<vipd_model::Time>,
     /// The last value of [`RelayView::reset_total`].
     reset_total: usize,
-    without_majority: Lasting,
+    majority_loss: ProblemDebouncer,
     /// The members that do not answer, by name.
-    silent: BTreeMap<Name, Lasting>,
-    failures: Failures,
+    silent_members: BTreeMap<Name, ProblemDebouncer>,
+    failure_log: CallFailureLog,
     /// Shared with the tasks that renew an address, because they send no event.
-    renewals: Arc<Mutex<BTreeMap<Vip, LastingFault>>>,
-    lease_low: LeaseLow,
+    renewal_faults: Arc<Mutex<BTreeMap<Vip, FaultLogLimiter>>>,
+    lease_minimum: RemainingLeaseMinimum,
     /// The epoch of the last move to this member. Cleared once the move's phase durations have been recorded in the
     /// metrics.
-    unmeasured: Option<vipd_model::Epoch>,
+    unmeasured_move: Option<vipd_model::Epoch>,
 }
 
 /// The settings that a reload may change.
-pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
-    Tunable {
-        own: own(config, local_host),
+pub fn tunable(config: &Config, local_host: &LocalHostInfo) -> ReloadableSettings {
+    ReloadableSettings {
+        own_description: own_description(config, local_host),
         routing: config.vip.routing,
         table_zones: config.aws.table_zones.clone(),
         tables: config.aws.route_tables.clone(),
         create_missing: config.aws.create_missing,
-        reconcile: config.aws.reconcile,
+        reconcile_interval: config.aws.reconcile,
         on_quorum_loss: config.policy.on_quorum_loss,
         failback: config.policy.failback,
         min_hold: config.policy.min_hold,
@@ -183,9 +183,9 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
 }
 
 /// The engine's settings.
-pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Settings {
+pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHostInfo) -> MemberSettings {
     let lifetime = config.vip.lifetime_s;
-    Settings {
+    MemberSettings {
         me: config.member.clone(),
         my_incarnation: me,
         vips: config.vip.addresses.clone(),
@@ -198,12 +198,12 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
         address_lifetime: (lifetime > 0).then(|| Duration::from_secs(lifetime.into())),
         // Disable the relay on a witness, which never owns the VIP and has no client connections.
         relay_limit: if config.is_witness() { Duration::ZERO } else { config.relay_limit },
-        tunable: tunable(config, local_host),
+        reloadable: tunable(config, local_host),
     }
 }
 
 /// Returns this member's description from the configuration file. If no zone is configured, uses the zone from IMDS.
-fn own(config: &Config, local_host: &LocalHost) -> Member {
+fn own_description(config: &Config, local_host: &LocalHostInfo) -> MemberDescription {
     let zone = Some(local_host.zone.clone()).filter(|zone| !zone.is_empty());
     let mut own = config.own();
     own.zone = own.zone.or(zone);
@@ -211,68 +211,73 @@ fn own(config: &Config, local_host: &LocalHost) -> Member {
 }
 
 /// The metric label for a call that was cancelled in flight because the lease expired. Part of the request may already
-/// have been sent. In contrast, the labels of [`Fenced`] mean that nothing was sent.
-pub const DROPPED: &str = "dropped";
+/// have been sent. In contrast, the labels of [`FencingReason`] mean that nothing was sent.
+pub const DROPPED_CALL_LABEL: &str = "dropped";
 
 /// How often the report is rebuilt while the member is idle, to keep its age fields current. This is
 /// twice per report interval. Rebuilding it is the most expensive part of a tick, so it is not done every time.
-const SHOW_INTERVAL: Duration = Duration::from_millis(500);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 
-impl<C: Cloud, N: Interface> Driver<C, N> {
-    pub fn new(adapters: Adapters<C, N>, engine: Engine, readiness: watch::Sender<Readiness>) -> Self {
-        let fences: Vec<&str> = Fenced::VARIANTS.iter().map(Fenced::into_str).chain([DROPPED]).collect();
-        adapters.metrics.start_at_zero(&cause::counted(), &fences);
+impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
+    pub fn new(
+        adapters: DriverAdapters<C, N>,
+        engine: Engine,
+        readiness: watch::Sender<MemberReadiness>,
+    ) -> Self {
+        let fences: Vec<&str> =
+            FencingReason::VARIANTS.iter().map(FencingReason::into_str).chain([DROPPED_CALL_LABEL]).collect();
+        adapters.metrics.start_at_zero(&cause::counted_metric_labels(), &fences);
         Self {
             adapters,
             engine,
-            requests: Requests::default(),
+            requests: PendingOperatorRequests::default(),
             last_reports: BTreeMap::new(),
-            heard: Heard::new(),
+            wire_reports: ReceivedReports::new(),
             exits: BTreeMap::new(),
             readiness,
             was_in_service: false,
             exit: None,
             reports_due: clock::now(),
-            shown: clock::now(),
-            shown_in_quarantine: false,
-            state_logged: clock::now(),
-            waits_for: None,
-            held_moves: HeldMoves::default(),
-            parts: Parts::default(),
-            choices: Choices::default(),
-            verdict: ChangeLog::default(),
-            outages: OutageWatch::default(),
-            clients_due: clock::now(),
-            clients_paused_until: clock::now(),
+            published_at: clock::now(),
+            was_quarantined_when_published: false,
+            state_logged_at: clock::now(),
+            waiting_move_target: None,
+            held_move_log: HeldMoveLog::default(),
+            part_log: ServiceChangeLog::default(),
+            recent_choices: RecentTargetChoices::default(),
+            verdict_log: ChangeLogLimiter::default(),
+            outages: OutageRecorder::default(),
+            verdict_due: clock::now(),
+            verdict_paused_until: clock::now(),
             frozen_since: None,
             reset_total: 0,
-            without_majority: Lasting::default(),
-            silent: BTreeMap::new(),
-            failures: Failures::default(),
-            renewals: Arc::default(),
-            unmeasured: None,
-            lease_low: LeaseLow::default(),
+            majority_loss: ProblemDebouncer::default(),
+            silent_members: BTreeMap::new(),
+            failure_log: CallFailureLog::default(),
+            renewal_faults: Arc::default(),
+            unmeasured_move: None,
+            lease_minimum: RemainingLeaseMinimum::default(),
         }
     }
 
     /// Runs the event loop until the member has shut down.
-    pub async fn run(mut self, mut inputs: Inputs) {
+    pub async fn run(mut self, mut inputs: DriverInputs) {
         // Read the addresses before the first report is sent, because the owner forwards only to members that have the
         // address.
-        let present = inputs.present.borrow_and_update().clone();
+        let present = inputs.present_addresses.borrow_and_update().clone();
         self.step(Event::Addresses(present));
-        self.show();
+        self.refresh_published_state();
         let mut updates = inputs.updates(&self.adapters.consensus);
-        let mut wake = self.engine.wake(clock::now());
+        let mut wake = self.engine.next_wakeup(clock::now());
         loop {
-            self.adapters.pulse.turn();
+            self.adapters.loop_counter.increment();
             let event = tokio::select! {
                 biased;
                 Some(event) = inputs.events.recv() => event,
-                Some(update) = updates.next() => self.update(update),
+                Some(update) = updates.next() => self.on_update(update),
                 // No number of queries may delay a tick.
                 () = runtime::sleep(wake.since(clock::now())) => Event::Tick,
-                Some(query) = inputs.queries.recv() => match self.query(query) {
+                Some(query) = inputs.queries.recv() => match self.on_query(query) {
                     Some(event) => event,
                     None => continue,
                 },
@@ -280,9 +285,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             fault!(wait "loop.event");
             self.handle(event);
             if let Some(exit) = self.exit {
-                return log::exit(exit);
+                return log::log_exit(exit);
             }
-            wake = self.engine.wake(clock::now());
+            wake = self.engine.next_wakeup(clock::now());
         }
     }
 
@@ -290,9 +295,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// engine gets those changes first.
     fn handle(&mut self, event: Event) {
         // A fast path for heartbeat responses, which are the most frequent events.
-        if is_answer(&event) {
+        if is_heartbeat_response(&event) {
             if self.step(event) {
-                self.show();
+                self.refresh_published_state();
             }
             return;
         }
@@ -300,9 +305,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let mut events = Vec::new();
         let mut is_news = !matches!(event, Event::Tick);
         if now >= self.reports_due {
-            let silences = self.heard.values().map(|(at, _)| *at + REPORT_TIMEOUT);
+            let silences = self.wire_reports.values().map(|(at, _)| *at + REPORT_TIMEOUT);
             self.reports_due = silences.filter(|at| *at > now).min().unwrap_or(vipd_model::Time::MAX);
-            events = self.peers();
+            events = self.collect_peer_events();
         }
         // A report's step does all that a tick would do.
         if is_news || events.is_empty() {
@@ -311,8 +316,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         for event in events {
             is_news |= self.step(event);
         }
-        if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
-            self.show();
+        if is_news || now.since(self.published_at) >= PUBLISH_INTERVAL || self.is_readiness_outdated(now) {
+            self.refresh_published_state();
         }
         self.watch_clients();
         self.log_state();
@@ -320,22 +325,22 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     /// Runs one step and carries out its effects. Returns whether the report may need an update.
     fn step(&mut self, event: Event) -> bool {
-        let now = Now { time: clock::now(), wall: clock::wall() };
-        self.lease_low.note(now.time, self.engine.open_permit().map(|p| p.deadline()));
-        let is_heartbeat = is_answer(&event);
+        let now = StepTime { time: clock::now(), wall: clock::wall() };
+        self.lease_minimum.sample(now.time, self.engine.open_permit().map(|p| p.deadline()));
+        let is_heartbeat = is_heartbeat_response(&event);
         // Discard any exit that an earlier step requested. `handle` may run several steps, and a later step may find a
         // reason to keep running.
         self.exit = None;
-        self.failures.observe(&event);
+        self.failure_log.observe(&event);
         self.watch_event(now.time, &event);
         let effects = self.engine.step(now, event);
         // A change of the parts comes first in the journal, because it may be the reason for a move in the same step.
-        if effects.contains(&Effect::Announce) {
-            self.parts.log_changes(now.time, &self.engine);
+        if effects.contains(&Effect::PublishReport) {
+            self.part_log.log_changes(now.time, &self.engine);
         }
         let has_effects = effects
             .iter()
-            .any(|effect| !is_heartbeat || matches!(effect, Effect::Announce | Effect::Report(_)));
+            .any(|effect| !is_heartbeat || matches!(effect, Effect::PublishReport | Effect::Notify(_)));
         effects.into_iter().for_each(|effect| self.carry_out(effect));
         has_effects
     }
@@ -346,48 +351,48 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.consensus.in_quarantine() || self.engine.is_relay_starting(clock::now())
     }
 
-    fn show(&mut self) {
-        (self.shown, self.shown_in_quarantine) = (clock::now(), self.has_just_started());
+    fn refresh_published_state(&mut self) {
+        (self.published_at, self.was_quarantined_when_published) = (clock::now(), self.has_just_started());
         self.publish();
     }
 
     /// Whether the published readiness is stale. Time alone can change it, for example when a lease expires.
     fn is_readiness_outdated(&self, now: vipd_model::Time) -> bool {
-        let (shown, view) = (self.readiness.borrow(), self.view());
-        (shown.ready, shown.owner) != (view.has_quorum(), self.engine.owns(now))
+        let (shown, view) = (self.readiness.borrow(), self.status_view());
+        (shown.is_ready, shown.is_owner) != (view.has_quorum(), self.engine.is_owner_with_lease(now))
             || shown.not_in_service != view.not_in_service()
-            || self.shown_in_quarantine != view.quarantined
+            || self.was_quarantined_when_published != view.is_quarantined
     }
 
-    fn update(&mut self, update: Update) -> Event {
+    fn on_update(&mut self, update: InputUpdate) -> Event {
         match update {
-            Update::Applied(applied) => Event::Applied { ledger: applied.ledger, index: applied.index },
-            Update::Present(present) => Event::Addresses(present),
-            Update::Interface(is_there) => self.interface(is_there),
-            Update::Config(newer) => self.configured(newer),
-            Update::Relay(view) => self.relay(view),
-            Update::Health(checkup) => {
+            InputUpdate::Applied(applied) => Event::Applied { ledger: applied.ledger, index: applied.index },
+            InputUpdate::Addresses(present) => Event::Addresses(present),
+            InputUpdate::Interface(is_there) => self.on_interface_change(is_there),
+            InputUpdate::Config(newer) => self.on_config_reload(newer),
+            InputUpdate::Relay(view) => self.on_relay_view(view),
+            InputUpdate::Health(checkup) => {
                 self.log_health(&checkup.health);
                 self.log_busy(&checkup);
                 Event::Health(*checkup)
             }
-            Update::Probes(view) => Event::Probed(view),
-            Update::Stop(what) => what.map_or(Event::Tick, |what| self.stop(what)),
-            Update::Heard(heard) => {
-                choices::log_new(&self.heard, &heard);
-                (self.heard, self.reports_due) = (heard, clock::now());
+            InputUpdate::Probes(view) => Event::PortsProbed(view),
+            InputUpdate::Stop(what) => what.map_or(Event::Tick, |what| self.on_stop(what)),
+            InputUpdate::Reports(heard) => {
+                choices::log_new(&self.wire_reports, &heard);
+                (self.wire_reports, self.reports_due) = (heard, clock::now());
                 Event::Tick
             }
         }
     }
 
-    fn interface(&self, is_there: bool) -> Event {
+    fn on_interface_change(&self, is_there: bool) -> Event {
         let name = &self.adapters.config.config.vip.interface;
         let gone = || format!("its interface {name} is gone or renamed: ip link lists those that are there");
         Event::InterfaceGone((!is_there).then(gone))
     }
 
-    fn relay(&mut self, view: RelayView) -> Event {
+    fn on_relay_view(&mut self, view: RelayView) -> Event {
         let before = std::mem::replace(&mut self.reset_total, view.reset_total);
         if view.reset_total > before {
             self.adapters.timeline.record_reset(view.reset_total - before, self.engine.why_connections_end());
@@ -395,32 +400,32 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         Event::Relay(view)
     }
 
-    fn configured(&mut self, newer: InForce) -> Event {
+    fn on_config_reload(&mut self, newer: ActiveConfig) -> Event {
         self.adapters.config = newer;
-        Event::Configured(tunable(&self.adapters.config.config, &self.adapters.local_host))
+        Event::ConfigReloaded(tunable(&self.adapters.config.config, &self.adapters.local_host))
     }
 
-    fn view(&self) -> View<'_> {
-        View {
+    fn status_view(&self) -> StatusInputs<'_> {
+        StatusInputs {
             config: &self.adapters.config.config,
-            refused: self.adapters.config.refused.as_deref(),
-            restart: &self.adapters.config.restart,
+            config_error: self.adapters.config.refused.as_deref(),
+            keys_needing_restart: &self.adapters.config.restart,
             start_problem: self.adapters.config.start_problem.as_deref(),
             local_host: &self.adapters.local_host,
             engine: &self.engine,
-            heard: &self.heard,
+            wire_reports: &self.wire_reports,
             reports: &self.last_reports,
             exits: &self.exits,
-            leader_heard: self.adapters.consensus.heard(),
-            quarantined: self.has_just_started(),
-            not_taken_in: self.adapters.consensus.refused(),
+            last_leader_contact: self.adapters.consensus.last_append_at(),
+            is_quarantined: self.has_just_started(),
+            join_refusal: self.adapters.consensus.not_joined_reason(),
             ledger_problem: self.adapters.consensus.ledger_problem(),
             strays: self.adapters.consensus.strays(),
             lost_data: self.adapters.consensus.lost_data(),
-            unresolved: dns::failures(),
+            unresolved_names: dns::failures(),
             now: clock::now(),
             credentials: self.adapters.credentials.as_deref(),
-            unmanaged: &self.adapters.unmanaged,
+            unmanaged_routes: &self.adapters.unmanaged_routes,
             blockers: &self.adapters.blockers,
             haproxy_cfg: &self.adapters.haproxy_cfg,
             counts: &self.adapters.counts,
@@ -465,31 +470,31 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Effect::Relay(plan) => drop(self.adapters.relay.send_replace(plan)),
             Effect::Probe(plan) => drop(self.adapters.probes.send_replace(plan)),
             // Nothing to do here: the effect makes `step` return true, and the caller then publishes a new report.
-            Effect::Announce => {}
+            Effect::PublishReport => {}
             Effect::Transfer(to) => {
                 let consensus = self.adapters.consensus.clone();
                 runtime::spawn(async move {
-                    if let Err(error) = consensus.transfer(to).await {
+                    if let Err(error) = consensus.transfer_leadership(to).await {
                         tracing::error!(%error, "the transfer was not triggered");
                     }
                 });
             }
-            Effect::FallSilent { term, until } => self.adapters.consensus.fall_silent(term, until),
+            Effect::PauseHeartbeats { term, until } => self.adapters.consensus.pause_heartbeats(term, until),
             Effect::Campaign { term, after } => {
                 let consensus = self.adapters.consensus.clone();
                 runtime::spawn(async move { consensus.campaign(term, after).await });
             }
             Effect::HoldElections(holds) => self.adapters.consensus.hold_elections(holds),
-            Effect::Change(change) => self.change(change),
-            Effect::Answer(id, answer) => self.requests.answer(id, answer, &self.adapters.timeline),
-            Effect::Report(notice) => self.report(notice),
+            Effect::ChangeMembership(change) => self.change_membership(change),
+            Effect::Respond(id, answer) => self.requests.answer(id, answer, &self.adapters.timeline),
+            Effect::Notify(notice) => self.on_notice(notice),
             Effect::Exit(exit) => self.exit = Some(exit),
         }
     }
 
     fn change_address<Attempt>(&self, vip: Vip, change: impl FnOnce(N) -> Attempt)
     where
-        Attempt: Future<Output = Result<(), NetError>> + Send + 'static,
+        Attempt: Future<Output = Result<(), NetlinkError>> + Send + 'static,
     {
         let (change, events) = (change(self.adapters.addresses.clone()), self.adapters.events.clone());
         runtime::spawn(async move {
@@ -498,7 +503,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn renew_address(&self, vip: Vip) {
-        let (net, renewals) = (self.adapters.addresses.clone(), Arc::clone(&self.renewals));
+        let (net, renewals) = (self.adapters.addresses.clone(), Arc::clone(&self.renewal_faults));
         runtime::spawn(async move {
             let result = net.renew(vip).await;
             let mut faults = renewals.lock();
@@ -513,10 +518,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         });
     }
 
-    fn change(&self, change: Change) {
+    fn change_membership(&self, change: MembershipChange) {
         let (consensus, events) = (self.adapters.consensus.clone(), self.adapters.events.clone());
         runtime::spawn(async move {
-            let outcome = consensus.change(change).await;
+            let outcome = consensus.change_membership(change).await;
             // Send the new membership before the outcome, so that `status` already shows it when the operator gets the
             // response.
             let _ = events.send(Event::Raft(consensus.view())).await;
@@ -524,9 +529,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         });
     }
 
-    fn stamp(&self) -> Stamp {
+    fn stamp(&self) -> Ec2RequestStamp {
         let epoch = self.engine.ledger().claim.as_ref().map_or_default(|c| c.epoch);
-        Stamp { term: self.engine.raft().term, epoch }
+        Ec2RequestStamp { term: self.engine.raft().term, epoch }
     }
 
     fn read_routes(&self) {
@@ -534,7 +539,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         let asked = clock::now();
         // Use the time at which `step` requested the read as its start time. The engine and the driver share a clock.
-        let asked_of = self.engine.read_asked().unwrap_or(asked);
+        let asked_of = self.engine.read_started_at().unwrap_or(asked);
         let interfaces = self.engine.serving_interfaces().unwrap_or_default();
         runtime::spawn(async move {
             fault!(wait "loop.look");
@@ -552,7 +557,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         });
     }
 
-    fn swap(&self, swap: Swap, permit: Permit) {
+    fn swap(&self, swap: RouteSwap, permit: Permit) {
         let (cloud, gate) = (Arc::clone(&self.adapters.cloud), Arc::clone(&self.adapters.gate));
         let (events, metrics) = (self.adapters.events.clone(), self.adapters.metrics.clone());
         runtime::spawn(async move {
@@ -562,20 +567,20 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 biased;
                 outcome = call => outcome,
                 // Cancel the call if the lease expires while it is in flight. EC2 may still execute it.
-                () = lease_ends(&gate, permit) => {
-                    metrics.fenced(DROPPED);
-                    Outcome::Unknown(CloudError::Dropped { action: swap.verb.action() })
+                () = wait_for_lease_end(&gate, permit) => {
+                    metrics.count_fenced_call(DROPPED_CALL_LABEL);
+                    SwapOutcome::Unknown(CloudError::Dropped { action: swap.action.api_name() })
                 }
             };
-            if let Outcome::Fenced(why) = &outcome {
-                metrics.fenced(why.into_str());
+            if let SwapOutcome::Fenced(why) = &outcome {
+                metrics.count_fenced_call(why.into_str());
             }
-            log::swap_ended(&swap, &outcome);
+            log::log_swap_outcome(&swap, &outcome);
             let _ = events.send(Event::Swapped { swap, epoch, outcome }).await;
         });
     }
 
-    fn dry_run(&self, swap: Swap) {
+    fn dry_run(&self, swap: RouteSwap) {
         let (cloud, events, stamp) =
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         runtime::spawn(async move {
@@ -587,31 +592,31 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         });
     }
 
-    fn query(&mut self, query: Query) -> Option<Event> {
+    fn on_query(&mut self, query: DriverQuery) -> Option<Event> {
         match query {
-            Query::Status(reply) => {
-                let _ = reply.send(self.view().status());
+            DriverQuery::Status(reply) => {
+                let _ = reply.send(self.status_view().status());
                 None
             }
-            Query::Gauges(reply) => {
+            DriverQuery::Gauges(reply) => {
                 let _ = reply.send(self.gauges());
                 None
             }
-            Query::History(limit, reply) => {
-                let _ = reply.send(self.view().history(limit, &self.adapters.timeline));
+            DriverQuery::History(limit, reply) => {
+                let _ = reply.send(self.status_view().history(limit, &self.adapters.timeline));
                 None
             }
-            Query::Timeline(theirs, reply) => {
+            DriverQuery::Timeline(theirs, reply) => {
                 self.adapters.timeline.merge(theirs);
-                let _ = reply.send(self.adapters.timeline.message());
+                let _ = reply.send(self.adapters.timeline.to_proto());
                 None
             }
-            Query::Request { operator, what, while_paused, is_forced, wait, reply } => {
+            DriverQuery::Request { operator, what, while_paused, is_forced, wait, reply } => {
                 let id = self.requests.add(operator, &what, is_forced, reply);
-                Some(Event::Requested(Request {
+                Some(Event::Requested(ControlRequest {
                     id,
-                    what,
-                    while_paused,
+                    action: what,
+                    pause_policy: while_paused,
                     is_forced,
                     deadline: clock::now() + wait,
                 }))
@@ -619,36 +624,36 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    fn stop(&self, what: Stop) -> Event {
+    fn on_stop(&self, what: StopScope) -> Event {
         if !self.engine.is_stopping() {
             match what {
-                Stop::Restart => tracing::info!("stopping for a restart"),
-                Stop::Daemon => tracing::info!("stopping"),
-                Stop::Host => {
+                StopScope::Restart => tracing::info!("stopping for a restart"),
+                StopScope::Daemon => tracing::info!("stopping"),
+                StopScope::Host => {
                     tracing::info!("stopping with the host: vipd stays until its last clients are gone")
                 }
             }
         }
-        Event::Stopping(what)
+        Event::StopSignaled(what)
     }
 }
 
 /// Returns true if `event` is a heartbeat response. These renew the lease, but change no other published state.
-fn is_answer(event: &Event) -> bool {
+fn is_heartbeat_response(event: &Event) -> bool {
     matches!(event, Event::Acknowledged { .. })
 }
 
 /// Converts the result of an address change into an event for the engine.
-fn address_event(vip: Vip, result: Result<(), NetError>) -> Event {
+fn address_event(vip: Vip, result: Result<(), NetlinkError>) -> Event {
     match result {
-        Err(error @ NetError::Timeout(_)) => Event::AddressTimedOut { vip, error: error.to_string() },
+        Err(error @ NetlinkError::Timeout(_)) => Event::AddressTimedOut { vip, error: error.to_string() },
         result => Event::AddressTried { vip, error: result.err().map(|error| error.to_string()) },
     }
 }
 
 /// Waits until the gate closes for the term and claim of `permit`. This may be later than the permit's own deadline,
 /// because each acknowledgement extends the lease.
-async fn lease_ends(gate: &Gate, permit: Permit) {
+async fn wait_for_lease_end(gate: &Gate, permit: Permit) {
     if mutant::on(Mutant::DropInAir) {
         return std::future::pending().await;
     }
@@ -674,14 +679,14 @@ async fn lease_ends(gate: &Gate, permit: Permit) {
 mod tests {
     use super::*;
 
-    /// A reload calls `tunable` with the new configuration, but with the `LocalHost` from startup.
+    /// A reload calls `tunable` with the new configuration, but with the `LocalHostInfo` from startup.
     #[test]
     fn a_reloaded_zone_replaces_the_initial_one() {
         let text = "cluster = 'edge'\nmember = 'az-a'\npeer.listen = '10.0.1.10:7400'\ntls.insecure = true\n\
                     vip.addresses = ['192.168.77.10/32']\naws.route_tables = ['rtb-0a']\n\
                     members = [{ name = 'az-a', peer = '10.0.1.10:7400', zone = 'eu-west-1b' }]";
         let config = Config::parse(text.as_bytes(), "vipd.toml", None).expect("a configuration");
-        let at_start = LocalHost { zone: "eu-west-1a".into(), zone_id: None, eni: None };
-        assert_eq!(tunable(&config, &at_start).own.zone.as_deref(), Some("eu-west-1b"));
+        let at_start = LocalHostInfo { zone: "eu-west-1a".into(), zone_id: None, eni: None };
+        assert_eq!(tunable(&config, &at_start).own_description.zone.as_deref(), Some("eu-west-1b"));
     }
 }

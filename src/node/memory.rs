@@ -19,7 +19,7 @@ pub fn lock_memory() -> io::Result<()> {
 /// alone is not enough: the kernel ignores that limit when it pipes core dumps to a program (core(5)). We therefore
 /// mark the process as not dumpable too. This also prevents other processes of the same user from reading our memory
 /// (ptrace(2)).
-pub fn dump_no_core() -> io::Result<()> {
+pub fn disable_core_dumps() -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // Skip setrlimit(2) if the limit is already 0. vipd's unit sets LimitCORE=0, and its system call filter forbids the
     // call.
@@ -33,11 +33,11 @@ mod tests {
 
     #[test]
     fn core_dumps_can_be_disabled() {
-        dump_no_core().unwrap();
+        disable_core_dumps().unwrap();
         let behavior = rustix::process::dumpable_behavior().unwrap();
         assert_eq!(behavior, DumpableBehavior::NotDumpable);
         assert_eq!(getrlimit(Resource::Core), Rlimit { current: Some(0), maximum: Some(0) });
         // The call must also succeed if the limit is already set, as it is under vipd's unit.
-        dump_no_core().unwrap();
+        disable_core_dumps().unwrap();
     }
 }

@@ -8,10 +8,10 @@ use prometheus::{
     TEXT_FORMAT, TextEncoder, exponential_buckets,
 };
 
-/// The media type of [`Metrics::text`].
+/// The media type of [`Metrics::render`].
 pub const MEDIA_TYPE: &str = TEXT_FORMAT;
 
-/// The EC2 operations that vipd calls. `REFUSALS` lists the outcomes that raise an alert.
+/// The EC2 operations that vipd calls. `ALERTING_OUTCOMES` lists the outcomes that raise an alert.
 const OPERATIONS: [&str; 8] = [
     "DescribeRouteTables",
     "DescribeSubnets",
@@ -22,7 +22,7 @@ const OPERATIONS: [&str; 8] = [
     "CreateRoute",
     "ModifyNetworkInterfaceAttribute",
 ];
-const REFUSALS: [&str; 5] = ["unauthorized", "credentials", "clock", "not-found", "throttled"];
+const ALERTING_OUTCOMES: [&str; 5] = ["unauthorized", "credentials", "clock", "not-found", "throttled"];
 
 /// The phases of a move, in their order.
 const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "verify"];
@@ -46,11 +46,11 @@ pub struct Gauge {
     pub name: &'static str,
     pub help: &'static str,
     pub labels: &'static [&'static str],
-    pub samples: Vec<Sample>,
+    pub samples: Vec<GaugeSample>,
 }
 
 /// The label values of one time series, and its current value.
-pub type Sample = (Vec<String>, f64);
+pub type GaugeSample = (Vec<String>, f64);
 
 /// All metrics. Cheap to clone.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ fn histogram(name: &str, help: &str) -> Result<HistogramOpts, MetricsError> {
     Ok(HistogramOpts::new(name, help).buckets(exponential_buckets(0.001, 2.0, 14)?))
 }
 
-fn add<M: Collector + Clone + 'static>(
+fn register<M: Collector + Clone + 'static>(
     registry: &Registry,
     metric: prometheus::Result<M>,
 ) -> Result<M, MetricsError> {
@@ -87,12 +87,12 @@ fn add<M: Collector + Clone + 'static>(
 impl Metrics {
     pub fn new() -> Result<Self, MetricsError> {
         let r = Registry::new();
-        let counter = |name: &str, help: &str| add(&r, IntCounter::new(name, help));
+        let counter = |name: &str, help: &str| register(&r, IntCounter::new(name, help));
         let gauges = |name: &str, help: &str, labels: &[&str]| {
-            add(&r, IntGaugeVec::new(Opts::new(name, help), labels))
+            register(&r, IntGaugeVec::new(Opts::new(name, help), labels))
         };
         let counters = |name: &str, help: &str, labels: &[&str]| {
-            add(&r, IntCounterVec::new(Opts::new(name, help), labels))
+            register(&r, IntCounterVec::new(Opts::new(name, help), labels))
         };
         let build = gauges("vipd_build_info", "The version that runs", &["version"])?;
         build.get_metric_with_label_values(&[env!("CARGO_PKG_VERSION")])?.set(1);
@@ -125,7 +125,7 @@ impl Metrics {
                 "Requests to EC2 by outcome",
                 &["operation", "outcome"],
             )?,
-            request_time: add(
+            request_time: register(
                 &r,
                 HistogramVec::new(
                     histogram("vipd_ec2_request_duration_seconds", "How long EC2 took to answer")?,
@@ -138,7 +138,7 @@ impl Metrics {
                 &["reason"],
             )?,
             moves: counters("vipd_moves_total", "Moves of the VIP onto this member", &["kind", "reason"])?,
-            phases: add(
+            phases: register(
                 &r,
                 HistogramVec::new(
                     histogram(
@@ -165,7 +165,7 @@ impl Metrics {
             self.phases.with_label_values(&[phase]);
         }
         for operation in OPERATIONS {
-            for outcome in REFUSALS {
+            for outcome in ALERTING_OUTCOMES {
                 self.requests.with_label_values(&[operation, outcome]);
             }
         }
@@ -173,7 +173,7 @@ impl Metrics {
 
     /// Replaces all ENA metrics. The old values are cleared, because a stale value could hide a full connection
     /// tracking table.
-    pub fn conntrack_allowances(&self, allowances: &[ConntrackAllowance]) {
+    pub fn set_conntrack_allowances(&self, allowances: &[ConntrackAllowance]) {
         self.conntrack_available.reset();
         self.conntrack_exceeded.reset();
         for ConntrackAllowance { interface, exceeded, available } in allowances {
@@ -185,12 +185,12 @@ impl Metrics {
         }
     }
 
-    pub fn request(&self, operation: &str, outcome: &str, took: Duration) {
+    pub fn record_ec2_request(&self, operation: &str, outcome: &str, took: Duration) {
         self.request_time.with_label_values(&[operation]).observe(took.as_secs_f64());
         self.requests.with_label_values(&[operation, outcome]).inc();
     }
 
-    pub fn fenced(&self, reason: &str) {
+    pub fn count_fenced_call(&self, reason: &str) {
         self.fenced.with_label_values(&[reason]).inc();
     }
 
@@ -199,19 +199,19 @@ impl Metrics {
         self.fenced.with_label_values(&[reason]).get()
     }
 
-    pub fn moved(&self, kind: &str, reason: &str) {
+    pub fn count_move(&self, kind: &str, reason: &str) {
         self.moves.with_label_values(&[kind, reason]).inc();
     }
 
-    pub fn phase(&self, phase: &str, took: Duration) {
+    pub fn record_move_phase(&self, phase: &str, took: Duration) {
         self.phases.with_label_values(&[phase]).observe(took.as_secs_f64());
     }
 
     /// Renders all metrics and these gauges in the Prometheus text format.
-    pub fn text(&self, gauges: &[Gauge]) -> Result<String, MetricsError> {
+    pub fn render(&self, gauges: &[Gauge]) -> Result<String, MetricsError> {
         let shown = Registry::new();
         for Gauge { name, help, labels, samples } in gauges {
-            let gauge = add(&shown, GaugeVec::new(Opts::new(*name, *help), labels))?;
+            let gauge = register(&shown, GaugeVec::new(Opts::new(*name, *help), labels))?;
             for (labels, value) in samples {
                 gauge.get_metric_with_label_values(labels)?.set(*value);
             }
@@ -232,7 +232,7 @@ mod tests {
         let show = |members: &[&str]| {
             let samples = members.iter().map(|member| (vec![(*member).to_owned()], 2.0)).collect();
             let text = metrics
-                .text(&[Gauge { name: "lag", help: "Lag", labels: &["member"], samples }])
+                .render(&[Gauge { name: "lag", help: "Lag", labels: &["member"], samples }])
                 .expect("text");
             text.lines().filter(|line| line.contains("lag")).map(str::to_owned).collect::<Vec<_>>().join("; ")
         };

@@ -1,4 +1,4 @@
-//! Converts the engine's [`Report`] to a message, and back.
+//! Converts the engine's [`MemberReport`] to a message, and back.
 //!
 //! The default of each field on the wire must mean "an older member does not say". A list or a text gets a fixed limit here,
 //! so that the report fits. If it has to grow with the configuration, `raft/reports/size.rs` must count and shorten it.
@@ -8,47 +8,48 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vipd_api::problem::Names;
+use vipd_api::problem::NameList;
 use vipd_api::report::{declared, health, read_declared, read_disk, read_health};
 use vipd_api::{errors, notices, proto};
 use vipd_engine::decide::{
-    Aws, Contact, Forwarding, Haproxy, Peer, Ports, RelayReport, RelayStatus, Report, Requests, Tally,
+    AwsReport, ForwardingReport, HaproxyReport, MemberReport, PeerContact, PeerReport, ProbedPorts,
+    RelayReport, RelayStatus, RequestFailureReport, RequestTally,
 };
 use vipd_model::{
-    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, ServiceCounts, Time, cut,
-    millis, truncate,
+    EniId, Health, Incarnation, MemberDescription, Name, PortSet, ReleaseVersion, RouteKey, RouteResource,
+    ServiceCounts, Time, cut, millis, truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 
 /// How many frontends and backends a report lists for each kind of trouble, and the length of their names.
-const FRONTENDS_NAMED: usize = 3;
-const BACKENDS_NAMED: usize = 16;
+const REPORTED_FRONTENDS_MAX: usize = 3;
+const REPORTED_BACKENDS_MAX: usize = 16;
 const PROXY_NAME_MAX: usize = 96;
 
 /// A member's report, read once when it arrives.
 #[derive(Clone, Debug)]
-pub struct Received {
-    pub report: Report,
+pub struct ReceivedReport {
+    pub report: MemberReport,
     /// The whole message. It also has the member's set-up, which the engine does not know (`rpc/status/set_up.rs`).
     pub wire: Arc<proto::Member>,
 }
 
-impl Received {
+impl ReceivedReport {
     pub fn new(wire: Arc<proto::Member>, at: Time, is_reachable: bool) -> Self {
         Self { report: read(&wire, at, is_reachable), wire }
     }
 }
 
-impl Deref for Received {
-    type Target = Report;
+impl Deref for ReceivedReport {
+    type Target = MemberReport;
 
-    fn deref(&self) -> &Report {
+    fn deref(&self) -> &MemberReport {
         &self.report
     }
 }
 
 /// Returns true if the other members need the `new` report at once, and cannot wait for the next round.
-pub fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
+pub fn has_urgent_change(old: &proto::Member, new: &proto::Member) -> bool {
     let fitness = |m: &proto::Member| {
         (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
     };
@@ -92,15 +93,15 @@ pub fn with_counts(mut member: proto::Member, counts: &ServiceCounts) -> proto::
 }
 
 /// Writes this member's report. A time becomes an age, because the members' clocks cannot be compared.
-pub fn write(report: &Report) -> proto::Member {
-    let Report { peer, haproxy, requests, aws, forwarding, disk, has_vip } = report;
+pub fn write(report: &MemberReport) -> proto::Member {
+    let MemberReport { peer, haproxy, requests, aws, forwarding, disk, has_vip } = report;
     let (state, reason) = health(&peer.health);
     proto::Member {
         health: state.into(),
         health_reason: reason.to_owned(),
         haproxy_absent: matches!(peer.health, Health::Absent(_)),
         applied: peer.applied,
-        quarantined: peer.quarantined,
+        quarantined: peer.is_quarantined,
         restarting: peer.is_restarting,
         stopping: peer.is_stopping,
         host_stopping: peer.is_host_stopping,
@@ -111,10 +112,10 @@ pub fn write(report: &Report) -> proto::Member {
         vip_local: *has_vip,
         has_other_vips: peer.has_addresses,
         serves_some_vips: peer.serves_some,
-        refused_vips: texts(&peer.refused),
+        refused_vips: to_strings(&peer.refused_vips),
 
-        haproxy_blamed: haproxy.is_blamed,
-        haproxy_busy: haproxy.busy.clone().unwrap_or_default(),
+        haproxy_blamed: haproxy.has_failing_check,
+        haproxy_busy: haproxy.reached_limit.clone().unwrap_or_default(),
         blind_check: haproxy.blind_check.clone().unwrap_or_default(),
         second_haproxy: haproxy.two_processes.map(|[older, newer]| proto::HaproxyProcesses { older, newer }),
         socket_moved: peer.has_socket_moved,
@@ -126,61 +127,63 @@ pub fn write(report: &Report) -> proto::Member {
         declared: Some(declared(&peer.declared)),
         rejections: Some(write_requests(requests)),
 
-        healthy_peers: texts(&peer.healthy_peers),
+        healthy_peers: to_strings(&peer.healthy_peers),
         contacts: peer.contacts.iter().map(write_contact).collect(),
-        service_ports: texts(&peer.service_ports),
+        service_ports: to_strings(&peer.service_ports),
         closed_port: haproxy.closed_port.map(u32::from),
         closed_port_verdict: peer.port_finding.map_or_default(|finding| finding.into_str().to_owned()),
-        relay: peer.relay.as_ref().map(|relay| write_relay(relay, forwarding, peer.heard)),
+        relay: peer.relay.as_ref().map(|relay| write_relay(relay, forwarding, peer.received_at)),
 
         eni: peer.eni.as_ref().map_or_default(ToString::to_string),
         zone_id: peer.zone_id.clone().unwrap_or_default(),
         routing: peer.routing.map(|routing| routing.into_str().to_owned()),
-        cloud_error: peer.cut_off.clone().unwrap_or_default(),
-        cloud_error_parts: errors::parts(aws.cut_off.as_ref()),
-        cloud_seen_ms: peer.reached.map(|at| millis(peer.heard.since(at))),
+        cloud_error: peer.ec2_problem.clone().unwrap_or_default(),
+        cloud_error_parts: errors::parts(aws.ec2_problem.as_ref()),
+        cloud_seen_ms: peer.ec2_reached_at.map(|at| millis(peer.received_at.since(at))),
         ec2_failure: errors::parts(aws.failure.as_ref()),
         rights: write_rights(peer, aws),
         wrong_routes: peer.wrong_routes.iter().map(write_wrong_route).collect(),
-        configured_elastic_ips: texts(&aws.elastic_ips),
-        private_ips: texts(aws.elastic_ips.iter().filter_map(|allocation| peer.private_ips.get(allocation))),
+        configured_elastic_ips: to_strings(&aws.elastic_ips),
+        private_ips: to_strings(
+            aws.elastic_ips.iter().filter_map(|allocation| peer.private_ips.get(allocation)),
+        ),
         gets_elastic_ip_clients: aws.gets_elastic_ip_clients,
 
         disk_sync_ms: Some(disk.sync.as_secs_f64() * 1000.0),
         disk_pending_ms: Some(millis(disk.pending)),
         disk_free_bytes: disk.free_bytes,
-        ..peer.says.as_ref().map_or_default(write_identity)
+        ..peer.self_description.as_ref().map_or_default(write_identity)
     }
 }
 
 /// Reads a report that arrived at `at`. Skips the values that this version cannot parse.
-fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> Report {
+fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> MemberReport {
     let backends = wire.backends.clone().unwrap_or_default();
     let requests = wire.rejections.clone().map_or_default(read_requests);
     let disk = read_disk(wire).unwrap_or_default();
     let (allowed, denied): (Vec<_>, Vec<_>) = (wire.rights.iter())
-        .filter_map(|right| Some((right.route_table.parse::<Resource>().ok()?, right)))
+        .filter_map(|right| Some((right.route_table.parse::<RouteResource>().ok()?, right)))
         .partition(|(_, right)| right.allowed);
     let ago = |ms| at.before(Duration::from_millis(ms));
-    let peer = Peer {
-        reachable: is_reachable,
+    let peer = PeerReport {
+        is_reachable: is_reachable,
         has_exited: wire.peer_port_refuses,
-        heard: at,
-        says: read_identity(wire),
-        too_old: Release::too_old(&wire.version),
+        received_at: at,
+        self_description: read_identity(wire),
+        too_old_release: ReleaseVersion::too_old(&wire.version),
         health: read_health(wire),
         applied: wire.applied,
-        quarantined: wire.quarantined,
+        is_quarantined: wire.quarantined,
         is_restarting: wire.restarting,
         is_stopping: wire.stopping,
         is_host_stopping: wire.host_stopping,
         leads_without_quorum: wire.leads_without_quorum,
         notice: notices::read_notice(wire),
-        disk: disk.problem(),
-        ineligible: text(&wire.not_eligible),
+        disk_problem: disk.problem(),
+        ineligible: non_empty(&wire.not_eligible),
         has_addresses: wire.vip_local || wire.has_other_vips,
         serves_some: wire.serves_some_vips,
-        refused: parsed(&wire.refused_vips).collect(),
+        refused_vips: parse_each(&wire.refused_vips).collect(),
 
         is_full: !wire.haproxy_busy.is_empty(),
         has_socket_moved: wire.socket_moved,
@@ -189,35 +192,41 @@ fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> Report {
         are_all_proxies_down: wire.all_proxies_down,
         has_unknown_backends: backends.some_unknown,
         on_backups: backends.on_backups.into_iter().collect(),
-        others_down: backends.others_down.into_iter().collect(),
+        other_backends_down: backends.others_down.into_iter().collect(),
         has_server: backends.has_server,
         declared: read_declared(wire),
         fails_clients: requests.failing_backends > 0
             || wire.blockers.iter().any(|blocker| blocker.elastic_ips),
 
-        healthy_peers: parsed(&wire.healthy_peers).collect(),
+        healthy_peers: parse_each(&wire.healthy_peers).collect(),
         contacts: wire.contacts.iter().filter_map(read_contact).collect(),
-        service_ports: parsed(&wire.service_ports).take(ADDRESSES_MAX).collect(),
+        service_ports: parse_each(&wire.service_ports).take(ADDRESSES_MAX).collect(),
         port_finding: wire.closed_port_verdict.parse().ok(),
         relay: wire.relay.as_ref().map(read_relay),
 
         eni: wire.eni.parse().ok(),
-        zone_id: text(&wire.zone_id),
+        zone_id: non_empty(&wire.zone_id),
         routing: wire.routing().parse().ok(),
-        cut_off: text(&wire.cloud_error),
-        reached: wire.cloud_seen_ms.map(ago),
-        allowed: allowed.into_iter().map(|(resource, right)| (resource, ago(right.age_ms))).collect(),
-        denied: denied.iter().map(|(resource, right)| (resource.clone(), right.error.clone())).collect(),
+        ec2_problem: non_empty(&wire.cloud_error),
+        ec2_reached_at: wire.cloud_seen_ms.map(ago),
+        allowed_resources: allowed
+            .into_iter()
+            .map(|(resource, right)| (resource, ago(right.age_ms)))
+            .collect(),
+        denied_resources: denied
+            .iter()
+            .map(|(resource, right)| (resource.clone(), right.error.clone()))
+            .collect(),
         wrong_routes: wire.wrong_routes.iter().filter_map(read_wrong_route).collect(),
         private_ips: (wire.configured_elastic_ips.iter().zip(&wire.private_ips))
             .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
             .collect(),
     };
-    let haproxy = Haproxy {
-        is_blamed: wire.haproxy_blamed,
-        busy: text(&wire.haproxy_busy),
-        blind_check: text(&wire.blind_check),
-        why_down: text(&wire.proxies_down_reason),
+    let haproxy = HaproxyReport {
+        has_failing_check: wire.haproxy_blamed,
+        reached_limit: non_empty(&wire.haproxy_busy),
+        blind_check: non_empty(&wire.blind_check),
+        why_down: non_empty(&wire.proxies_down_reason),
         two_processes: wire.second_haproxy.map(|two| [two.older, two.newer]),
         closed_port: wire.closed_port.and_then(|port| port.try_into().ok()),
         backends_up: backends.up.into_iter().collect(),
@@ -225,21 +234,21 @@ fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> Report {
         backends_missing: backends.missing.into_iter().collect(),
         has_unchecked_backend: backends.required_unchecked,
     };
-    let aws = Aws {
+    let aws = AwsReport {
         interface_problem: wire.not_eligible_parts.is_some().then(|| wire.explain_ineligibility()),
-        cut_off: peer.cut_off.is_some().then(|| wire.explain_cloud_error()),
+        ec2_problem: peer.ec2_problem.is_some().then(|| wire.explain_cloud_error()),
         failure: wire.explain_ec2_failure(),
         denials: (denied.into_iter())
             .map(|(resource, right)| (resource, (right.explain_error(), ago(right.age_ms))))
             .collect(),
-        elastic_ips: parsed(&wire.configured_elastic_ips).collect(),
+        elastic_ips: parse_each(&wire.configured_elastic_ips).collect(),
         gets_elastic_ip_clients: wire.gets_elastic_ip_clients,
     };
     let forwarding = wire.relay.as_ref().map_or_default(|relay| read_forwarding(relay, at));
-    Report { peer, haproxy, requests, aws, forwarding, disk, has_vip: wire.vip_local }
+    MemberReport { peer, haproxy, requests, aws, forwarding, disk, has_vip: wire.vip_local }
 }
 
-fn write_identity((incarnation, member): &(Incarnation, Member)) -> proto::Member {
+fn write_identity((incarnation, member): &(Incarnation, MemberDescription)) -> proto::Member {
     proto::Member {
         incarnation: incarnation.to_string(),
         name: member.name.to_string(),
@@ -252,52 +261,53 @@ fn write_identity((incarnation, member): &(Incarnation, Member)) -> proto::Membe
     }
 }
 
-fn read_identity(wire: &proto::Member) -> Option<(Incarnation, Member)> {
+fn read_identity(wire: &proto::Member) -> Option<(Incarnation, MemberDescription)> {
     let incarnation = Incarnation(u64::from_str_radix(&wire.incarnation, 16).ok()?);
-    let member = Member {
+    let member = MemberDescription {
         name: wire.name.parse().ok()?,
         peer: wire.peer.clone(),
-        admin: text(&wire.admin),
-        zone: text(&wire.zone),
+        admin: non_empty(&wire.admin),
+        zone: non_empty(&wire.zone),
         priority: wire.priority,
         witness: wire.witness,
     };
     Some((incarnation, member))
 }
 
-fn write_backends(peer: &Peer, haproxy: &Haproxy) -> proto::Backends {
+fn write_backends(peer: &PeerReport, haproxy: &HaproxyReport) -> proto::Backends {
     proto::Backends {
         has_server: peer.has_server,
-        up: texts(&haproxy.backends_up),
-        down: texts(&haproxy.backends_down),
-        missing: texts(&haproxy.backends_missing),
-        on_backups: texts(&peer.on_backups),
-        others_down: texts(&peer.others_down),
+        up: to_strings(&haproxy.backends_up),
+        down: to_strings(&haproxy.backends_down),
+        missing: to_strings(&haproxy.backends_missing),
+        on_backups: to_strings(&peer.on_backups),
+        others_down: to_strings(&peer.other_backends_down),
         some_unknown: peer.has_unknown_backends,
         // A change of this field sends the report at once, and with it the reason why the member is not in service.
         required_unchecked: haproxy.has_unchecked_backend,
     }
 }
 
-fn write_requests(requests: &Requests) -> proto::Rejections {
+fn write_requests(requests: &RequestFailureReport) -> proto::Rejections {
     let first =
         |names: &[String], max| names.iter().take(max).map(|name| cut(name, PROXY_NAME_MAX)).collect();
-    let frontends =
-        requests.failing_frontends.iter().take(FRONTENDS_NAMED).map(|(name, tally)| proto::FailingFrontend {
+    let frontends = requests.failing_frontends.iter().take(REPORTED_FRONTENDS_MAX).map(|(name, tally)| {
+        proto::FailingFrontend {
             name: cut(name, PROXY_NAME_MAX),
-            requests: tally.asked,
+            requests: tally.total,
             failed: tally.failed(),
-        });
+        }
+    });
     proto::Rejections {
         stays_full: requests.stays_full,
         delay: requests.delay.clone().unwrap_or_default(),
         serves_nobody: requests.serves_nobody,
         idle_without_servers: requests.idle_without_servers,
         failing_backends: requests.failing_backends,
-        backends: truncate(&Names::of(&requests.turning_away).to_string()),
-        turning_away: first(&requests.turning_away, BACKENDS_NAMED),
-        broken: first(&requests.broken, BACKENDS_NAMED),
-        failing_in_a_row: first(&requests.failing_in_a_row, FRONTENDS_NAMED),
+        backends: truncate(&NameList::of(&requests.rejecting_backends).to_string()),
+        turning_away: first(&requests.rejecting_backends, REPORTED_BACKENDS_MAX),
+        broken: first(&requests.broken_backends, REPORTED_BACKENDS_MAX),
+        failing_in_a_row: first(&requests.backends_failing_in_a_row, REPORTED_FRONTENDS_MAX),
         failing_frontends: frontends.collect(),
         fails_kept_connections: requests.fails_kept_connections,
         broken_by_reload: requests.broken_by_reload.as_ref().map_or_default(|name| cut(name, PROXY_NAME_MAX)),
@@ -307,30 +317,30 @@ fn write_requests(requests: &Requests) -> proto::Rejections {
     }
 }
 
-fn read_requests(wire: proto::Rejections) -> Requests {
+fn read_requests(wire: proto::Rejections) -> RequestFailureReport {
     let frontends = wire.failing_frontends.into_iter().map(|frontend| {
         let answered = frontend.requests.saturating_sub(frontend.failed);
-        (frontend.name, Tally { asked: frontend.requests, answered })
+        (frontend.name, RequestTally { total: frontend.requests, answered })
     });
-    Requests {
+    RequestFailureReport {
         stays_full: wire.stays_full,
-        delay: text(&wire.delay),
+        delay: non_empty(&wire.delay),
         serves_nobody: wire.serves_nobody,
         idle_without_servers: wire.idle_without_servers,
         failing_backends: wire.failing_backends,
-        turning_away: wire.turning_away,
-        broken: wire.broken,
-        failing_in_a_row: wire.failing_in_a_row,
+        rejecting_backends: wire.turning_away,
+        broken_backends: wire.broken,
+        backends_failing_in_a_row: wire.failing_in_a_row,
         failing_frontends: frontends.collect(),
         fails_kept_connections: wire.fails_kept_connections,
-        broken_by_reload: text(&wire.broken_by_reload),
+        broken_by_reload: non_empty(&wire.broken_by_reload),
         reload_untested: wire.reload_untested,
         rows_unread: wire.rows_unread,
         statistics_too_large: wire.statistics_too_large,
     }
 }
 
-fn write_contact((member, contact): (&Name, &Contact)) -> proto::Contact {
+fn write_contact((member, contact): (&Name, &PeerContact)) -> proto::Contact {
     proto::Contact {
         member: member.to_string(),
         missed: contact.is_missed,
@@ -340,22 +350,22 @@ fn write_contact((member, contact): (&Name, &Contact)) -> proto::Contact {
         closed_ports: contact.ports.closed.iter().map(u32::from).collect(),
         unanswered_ports: contact.ports.unanswered.iter().map(u32::from).collect(),
         haproxy_answers: contact.haproxy_answers,
-        awaited: contact.is_awaited,
+        awaited: contact.is_restart_awaited,
     }
 }
 
-fn read_contact(wire: &proto::Contact) -> Option<(Name, Contact)> {
-    let contact = Contact {
+fn read_contact(wire: &proto::Contact) -> Option<(Name, PeerContact)> {
+    let contact = PeerContact {
         is_missed: wire.missed,
         serves: wire.serves,
         has_failed: wire.failed,
-        ports: Ports {
+        ports: ProbedPorts {
             open: read_ports(&wire.open_ports),
             closed: read_ports(&wire.closed_ports),
             unanswered: read_ports(&wire.unanswered_ports),
         },
         haproxy_answers: wire.haproxy_answers,
-        is_awaited: wire.awaited,
+        is_restart_awaited: wire.awaited,
     };
     Some((wire.member.parse().ok()?, contact))
 }
@@ -364,12 +374,12 @@ fn read_ports(ports: &[u32]) -> PortSet {
     ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect()
 }
 
-fn write_relay(relay: &RelayReport, forwarding: &Forwarding, now: Time) -> proto::RelayState {
+fn write_relay(relay: &RelayReport, forwarding: &ForwardingReport, now: Time) -> proto::RelayState {
     let state = proto::RelayState {
         problem: relay.problem.clone().unwrap_or_default(),
-        unreached: texts(&relay.unreached),
+        unreached: to_strings(&relay.unreached),
         idle: relay.is_idle,
-        counted: forwarding.has_counted,
+        counted: forwarding.has_counted_connections,
         route_lag_ms: forwarding.route_lag.map(millis),
         ..proto::RelayState::default()
     };
@@ -378,7 +388,7 @@ fn write_relay(relay: &RelayReport, forwarding: &Forwarding, now: Time) -> proto
 
 /// Sets the fields that any member can observe, because a kernel answers probes even if its vipd is silent.
 pub fn with_relay_status(state: proto::RelayState, status: &RelayStatus, now: Time) -> proto::RelayState {
-    let (connections, until) = status.remaining.unwrap_or_default();
+    let (connections, until) = status.remaining_connections.unwrap_or_default();
     proto::RelayState {
         connections,
         ends_in_s: until.map(|until| until.since(now).as_secs()),
@@ -391,30 +401,35 @@ pub fn with_relay_status(state: proto::RelayState, status: &RelayStatus, now: Ti
 
 fn read_relay(wire: &proto::RelayState) -> RelayReport {
     RelayReport {
-        problem: text(&wire.problem),
-        open: wire.connections,
-        unreached: parsed(&wire.unreached).collect(),
+        problem: non_empty(&wire.problem),
+        open_connections: wire.connections,
+        unreached: parse_each(&wire.unreached).collect(),
         is_idle: wire.idle,
     }
 }
 
-fn read_forwarding(wire: &proto::RelayState, at: Time) -> Forwarding {
+fn read_forwarding(wire: &proto::RelayState, at: Time) -> ForwardingReport {
     let until = wire.ends_in_s.map(|seconds| at + Duration::from_secs(seconds));
     let status = RelayStatus {
-        remaining: (wire.connections > 0).then_some((wire.connections, until)),
+        remaining_connections: (wire.connections > 0).then_some((wire.connections, until)),
         has_traffic: wire.has_traffic,
         is_stalled: wire.handshakes_fail,
         forwards_to: wire.forwards_to().parse().ok(),
     };
-    Forwarding { status, has_counted: wire.counted, route_lag: wire.route_lag_ms.map(Duration::from_millis) }
+    ForwardingReport {
+        status,
+        has_counted_connections: wire.counted,
+        route_lag: wire.route_lag_ms.map(Duration::from_millis),
+    }
 }
 
 /// Lists the permissions in the order of their resources.
-fn write_rights(peer: &Peer, aws: &Aws) -> Vec<proto::Right> {
-    let allowed = peer.allowed.iter().map(|(resource, at)| (resource, (None, at)));
+fn write_rights(peer: &PeerReport, aws: &AwsReport) -> Vec<proto::Right> {
+    let allowed = peer.allowed_resources.iter().map(|(resource, at)| (resource, (None, at)));
     let denied = aws.denials.iter().map(|(resource, (why, at))| (resource, (Some(why), at)));
     let all = BTreeMap::from_iter(allowed.chain(denied)).into_iter();
-    all.map(|(resource, (why, at))| proto::Right::new(resource, why, millis(peer.heard.since(*at)))).collect()
+    all.map(|(resource, (why, at))| proto::Right::new(resource, why, millis(peer.received_at.since(*at))))
+        .collect()
 }
 
 fn write_wrong_route((route, target): (&RouteKey, &Option<EniId>)) -> proto::WrongRoute {
@@ -427,22 +442,22 @@ fn write_wrong_route((route, target): (&RouteKey, &Option<EniId>)) -> proto::Wro
 
 fn read_wrong_route(wire: &proto::WrongRoute) -> Option<(RouteKey, Option<EniId>)> {
     let route = match wire.resource.parse().ok()? {
-        Resource::Table(table) => RouteKey::Overlay { table, vip: wire.address.parse().ok()? },
-        Resource::ElasticIp(allocation) => RouteKey::Elastic { allocation },
+        RouteResource::Table(table) => RouteKey::Overlay { table, vip: wire.address.parse().ok()? },
+        RouteResource::ElasticIp(allocation) => RouteKey::Elastic { allocation },
     };
     Some((route, wire.target.parse().ok()))
 }
 
-pub fn texts(values: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+pub fn to_strings(values: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
-fn parsed<T: std::str::FromStr>(texts: &[String]) -> impl Iterator<Item = T> {
+fn parse_each<T: std::str::FromStr>(texts: &[String]) -> impl Iterator<Item = T> {
     texts.iter().filter_map(|text| text.parse().ok())
 }
 
 /// Protobuf writes an absent text as an empty one.
-pub fn text(field: &str) -> Option<String> {
+pub fn non_empty(field: &str) -> Option<String> {
     (!field.is_empty()).then(|| field.to_owned())
 }
 

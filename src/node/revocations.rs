@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use vipd_engine::decide::timing::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use vipd_model::{Name, Time};
-use vipd_raft::{Answer, Consensus, Heard, Verb, Who};
-use vipd_runtime::lasting_fault::LastingFault;
-use vipd_runtime::log_limit::Refusals;
+use vipd_raft::{Consensus, DelegatedCommand, DelegatedResponse, OperatorIdentity, ReceivedReports};
+use vipd_runtime::lasting_fault::FaultLogLimiter;
+use vipd_runtime::log_limit::RequestLogLimiter;
 use vipd_runtime::{background, clock};
-use vipd_transport::tls::{Credentials, Offer, Taken};
+use vipd_transport::tls::{CrlFetchOutcome, PeerCrlOffer, TlsCredentials};
 
 /// The timeout for fetching lists. The largest response (1 MiB) takes a second on a slow network.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,26 +28,27 @@ const FETCH_PAUSE: Duration = Duration::from_millis(100);
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the members whose lists have yet to be fetched. Silent members do not count, because they cannot provide them.
-pub(crate) fn missing<'a>(
-    credentials: &'a Credentials,
-    heard: &'a Heard,
+pub(crate) fn unfetched_offers<'a>(
+    credentials: &'a TlsCredentials,
+    heard: &'a ReceivedReports,
     now: Time,
-) -> impl Iterator<Item = (&'a Name, Offer)> {
+) -> impl Iterator<Item = (&'a Name, PeerCrlOffer)> {
     let reporting = heard.iter().filter(move |(_, (at, _))| now.since(*at) < REPORT_TIMEOUT);
     reporting.filter_map(|(name, (_, report))| Some((name, credentials.open_offer(name, report)?)))
 }
 
 /// Fetches the lists that the other members announce, until the process exits.
-pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
-    let mut heard = consensus.reports().heard();
-    let refusals = Refusals::default();
+pub async fn fetch(consensus: Consensus, credentials: Arc<TlsCredentials>) {
+    let mut heard = consensus.reports().watch_received();
+    let refusals = RequestLogLimiter::default();
     loop {
-        let wanted: Vec<(Name, Offer)> = missing(&credentials, &heard.borrow_and_update(), clock::now())
-            .map(|(member, offer)| (member.clone(), offer))
-            .collect();
+        let wanted: Vec<(Name, PeerCrlOffer)> =
+            unfetched_offers(&credentials, &heard.borrow_and_update(), clock::now())
+                .map(|(member, offer)| (member.clone(), offer))
+                .collect();
         let mut pause = REPORT_INTERVAL;
         for (member, offer) in &wanted {
-            if fetch_news(&consensus, &credentials, member, offer, &refusals).await {
+            if fetch_new_lists(&consensus, &credentials, member, offer, &refusals).await {
                 pause = FETCH_PAUSE;
             }
         }
@@ -61,12 +62,12 @@ pub async fn fetch(consensus: Consensus, credentials: Arc<Credentials>) {
 
 /// Fetches from `member` for as long as each response has news. Only a CA can sign news, so `member` cannot keep the others
 /// waiting for ever. Returns false if it has sent nothing.
-async fn fetch_news(
+async fn fetch_new_lists(
     consensus: &Consensus,
-    credentials: &Arc<Credentials>,
+    credentials: &Arc<TlsCredentials>,
     member: &Name,
-    offer: &Offer,
-    refusals: &Refusals,
+    offer: &PeerCrlOffer,
+    refusals: &RequestLogLimiter,
 ) -> bool {
     let Some(mut taken) = fetch_page(consensus, credentials, member, offer).await else { return false };
     if taken.has_news {
@@ -91,22 +92,23 @@ async fn fetch_news(
 /// Returns `None` if `member` has not responded, or if nothing of `offer` is left to fetch.
 async fn fetch_page(
     consensus: &Consensus,
-    credentials: &Arc<Credentials>,
+    credentials: &Arc<TlsCredentials>,
     member: &Name,
-    offer: &Offer,
-) -> Option<Taken> {
-    let request = Verb::RevocationList(credentials.next_request(member, offer)?);
-    let answer = consensus.ask(member, request, &Who::default(), FETCH_TIMEOUT).await.ok()?;
-    let Answer::RevocationList(lists) = answer else { return None };
+    offer: &PeerCrlOffer,
+) -> Option<CrlFetchOutcome> {
+    let request = DelegatedCommand::RevocationList(credentials.next_request(member, offer)?);
+    let answer =
+        consensus.send_to_member(member, request, &OperatorIdentity::default(), FETCH_TIMEOUT).await.ok()?;
+    let DelegatedResponse::RevocationList(lists) = answer else { return None };
     let (credentials, member, offer) = (Arc::clone(credentials), member.clone(), offer.clone());
     // Verifying the lists and every open connection must not delay the heartbeats.
     background::spawn(move || credentials.take_lists(&member, &offer, lists)).await.ok()
 }
 
 /// Saves the lists in the data directory, now and after each change, until the process exits.
-pub async fn keep(credentials: Arc<Credentials>, data_dir: PathBuf) {
+pub async fn keep_saved(credentials: Arc<TlsCredentials>, data_dir: PathBuf) {
     let mut changes = credentials.changes();
-    let mut fault = LastingFault::default();
+    let mut fault = FaultLogLimiter::default();
     loop {
         let (credentials, directory) = (Arc::clone(&credentials), data_dir.clone());
         if let Err(error) = background::spawn(move || credentials.save_lists(&directory)).await.flatten() {

@@ -19,80 +19,80 @@ use std::time::Duration;
 
 /// Counts the iterations of the driver's loop. The count is 0 until the driver starts.
 #[derive(Clone, Debug, Default)]
-pub struct Pulse(Arc<AtomicU64>);
+pub struct EventLoopCounter(Arc<AtomicU64>);
 
-impl Pulse {
-    pub fn turn(&self) {
+impl EventLoopCounter {
+    pub fn increment(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn turns(&self) -> u64 {
+    fn iterations(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// Decides whether the watchdog gets a ping.
 #[derive(Debug, Default)]
-struct Watch {
-    seen: u64,
+struct WatchdogProgressCheck {
+    last_iterations: u64,
 }
 
-impl Watch {
+impl WatchdogProgressCheck {
     /// Returns true if the driver's loop has run since the last ping. Always returns true before the driver starts,
     /// because startup may wait indefinitely for IMDS or for the other members.
     fn may_ping(&mut self, turns: u64) -> bool {
-        let moved = turns == 0 || turns != self.seen;
-        self.seen = turns;
+        let moved = turns == 0 || turns != self.last_iterations;
+        self.last_iterations = turns;
         moved
     }
 }
 
 /// The client for the service manager. If there is no service manager, messages are dropped. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Systemd {
+pub struct SystemdNotifier {
     socket: Option<OsString>,
-    watchdog: Option<Duration>,
+    watchdog_timeout: Option<Duration>,
 }
 
-impl Systemd {
+impl SystemdNotifier {
     /// Reads `NOTIFY_SOCKET` and `WATCHDOG_USEC`. Ignores `WATCHDOG_USEC` if `WATCHDOG_PID` refers to another process.
     pub fn of_environment() -> Self {
         let read = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let other = read("WATCHDOG_PID").is_some_and(|pid| pid != u64::from(std::process::id()));
         Self {
             socket: std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()),
-            watchdog: read("WATCHDOG_USEC").filter(|us| *us > 0 && !other).map(Duration::from_micros),
+            watchdog_timeout: read("WATCHDOG_USEC").filter(|us| *us > 0 && !other).map(Duration::from_micros),
         }
     }
 
     /// Notifies systemd that vipd is listening on its ports. `systemctl start` waits for this message.
-    pub async fn ready(&self) {
+    pub async fn notify_ready(&self) {
         self.notify("READY=1").await;
     }
 
-    /// Notifies systemd that a reload has begun. Call [`ready`](Self::ready) when the reload is complete.
-    pub async fn reloading(&self) {
+    /// Notifies systemd that a reload has begun. Call [`notify_ready`](Self::ready) when the reload is complete.
+    pub async fn notify_reloading(&self) {
         // The timestamp lets systemd distinguish this reload from earlier ones (sd_notify(3)).
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
         let us = now.tv_sec * 1_000_000 + now.tv_nsec / 1000;
         self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={us}")).await;
     }
 
-    pub async fn stopping(&self) {
+    pub async fn notify_stopping(&self) {
         self.notify("STOPPING=1\nSTATUS=stopping").await;
     }
 
     /// Sets the status line shown by `systemctl status`.
-    pub async fn status(&self, line: &str) {
+    pub async fn set_status(&self, line: &str) {
         self.notify(&format!("STATUS={line}")).await;
     }
 
     /// Feeds the watchdog as long as there is progress. Returns at once if there is no watchdog.
-    pub async fn watch(self, pulse: Pulse) {
-        let Some(patience) = self.watchdog else { return };
-        let mut watch = Watch::default();
+    pub async fn feed_watchdog(self, pulse: EventLoopCounter) {
+        let Some(patience) = self.watchdog_timeout else { return };
+        let mut watch = WatchdogProgressCheck::default();
         loop {
-            if watch.may_ping(pulse.turns()) {
+            if watch.may_ping(pulse.iterations()) {
                 self.notify("WATCHDOG=1").await;
             } else {
                 tracing::error!("the driver's loop stands still: the watchdog is not fed");
@@ -105,7 +105,7 @@ impl Systemd {
 
     async fn notify(&self, words: &str) {
         let Some(socket) = &self.socket else { return };
-        let patience = self.watchdog.unwrap_or(Duration::from_secs(10)) / 3;
+        let patience = self.watchdog_timeout.unwrap_or(Duration::from_secs(10)) / 3;
         match tokio::time::timeout(patience, send(socket, words)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -134,16 +134,16 @@ mod tests {
 
     #[test]
     fn a_ping_needs_progress_of_the_driver() {
-        let (pulse, mut watch) = (Pulse::default(), Watch::default());
-        assert!(watch.may_ping(pulse.turns()), "no driver yet");
-        assert!(watch.may_ping(pulse.turns()), "no driver yet");
-        pulse.turn();
-        assert!(watch.may_ping(pulse.turns()));
-        assert!(!watch.may_ping(pulse.turns()), "the driver is stalled");
-        assert!(!watch.may_ping(pulse.turns()), "the driver is stalled");
-        pulse.turn();
-        pulse.turn();
-        assert!(watch.may_ping(pulse.turns()));
+        let (pulse, mut watch) = (EventLoopCounter::default(), WatchdogProgressCheck::default());
+        assert!(watch.may_ping(pulse.iterations()), "no driver yet");
+        assert!(watch.may_ping(pulse.iterations()), "no driver yet");
+        pulse.increment();
+        assert!(watch.may_ping(pulse.iterations()));
+        assert!(!watch.may_ping(pulse.iterations()), "the driver is stalled");
+        assert!(!watch.may_ping(pulse.iterations()), "the driver is stalled");
+        pulse.increment();
+        pulse.increment();
+        assert!(watch.may_ping(pulse.iterations()));
     }
 
     #[tokio::test]
@@ -155,7 +155,7 @@ mod tests {
         let abstract_name = SocketAddr::from_abstract_name(&name).unwrap();
         let at_name = UnixDatagram::bind_addr(&abstract_name).unwrap();
         for (socket, reader) in [(path.into_os_string(), at_path), (format!("@{name}").into(), at_name)] {
-            Systemd { socket: Some(socket), watchdog: None }.ready().await;
+            SystemdNotifier { socket: Some(socket), watchdog_timeout: None }.notify_ready().await;
             let mut bytes = [0; 64];
             let n = reader.recv(&mut bytes).unwrap();
             assert_eq!(&bytes[..n], b"READY=1");
@@ -167,12 +167,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let _reader = UnixDatagram::bind(&path).unwrap();
-        let systemd = Systemd { socket: Some(path.into()), watchdog: Some(Duration::from_millis(30)) };
+        let systemd =
+            SystemdNotifier { socket: Some(path.into()), watchdog_timeout: Some(Duration::from_millis(30)) };
         // Send more messages than fit into the socket's queue. Its length, net.unix.max_dgram_qlen, is usually 10 or
         // 512.
         let all = async {
             for _ in 0..600 {
-                systemd.ready().await;
+                systemd.notify_ready().await;
                 if systemd.clone().finds_queue_full().await {
                     return;
                 }
@@ -182,7 +183,7 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(10), all).await.unwrap();
     }
 
-    impl Systemd {
+    impl SystemdNotifier {
         async fn finds_queue_full(self) -> bool {
             let socket = self.socket.unwrap();
             tokio::time::timeout(Duration::from_millis(10), send(&socket, "x")).await.is_err()

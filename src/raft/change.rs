@@ -10,12 +10,12 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::vote::RaftLeaderId as _;
 
-use super::Shared;
-use super::form::hello;
-use super::types::{Node, Raft, RaftMetrics, TypeConfig};
-use vipd_engine::decide::{Change, Refusal};
+use super::SharedRaftState;
+use super::form::send_hello;
+use super::types::{MembershipNode, Raft, RaftMetrics, TypeConfig};
+use vipd_engine::decide::{MembershipChange, RequestRefusal};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{GroupId, Incarnation, Member, Time};
+use vipd_model::{ClusterId, Incarnation, MemberDescription, Time};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::fault;
@@ -31,101 +31,136 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 const FIRST_REPORT_WAIT: Duration = Duration::from_secs(3);
 
 /// The polling interval while waiting for a new member to respond.
-const ASK_INTERVAL: Duration = Duration::from_millis(200);
+const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 
 /// openraft's description of a membership change, with vipd's id and node types.
-pub(super) type Members = ChangeMembers<u64, Node>;
+pub(super) type RaftMembershipChange = ChangeMembers<u64, MembershipNode>;
 
 /// Carries out the membership `change`. Fails if this member is not the leader.
-pub(super) async fn make(shared: &Arc<Shared>, change: Change) -> Result<(), Refusal> {
+pub(super) async fn apply_change(
+    shared: &Arc<SharedRaftState>,
+    change: MembershipChange,
+) -> Result<(), RequestRefusal> {
     match change {
-        Change::Learn { member, until } => {
-            let new = wait_for(shared, &member, until).await?;
-            learn(shared, new, &member, until).await
+        MembershipChange::AddLearner { member, until } => {
+            let new = wait_for_newcomer(shared, &member, until).await?;
+            admit_learner(shared, new, &member, until).await
         }
-        Change::Promote(id) => add_voter(shared, id, Members::AddVoterIds([id.0].into())).await,
-        Change::Remove(ids) => remove(shared, &ids).await,
-        Change::Replace { old, member, until } => {
-            let new = wait_for(shared, &member, until).await?;
+        MembershipChange::Promote(id) => {
+            add_voter(shared, id, RaftMembershipChange::AddVoterIds([id.0].into())).await
+        }
+        MembershipChange::Remove(ids) => remove(shared, &ids).await,
+        MembershipChange::Replace { old, member, until } => {
+            let new = wait_for_newcomer(shared, &member, until).await?;
             if new == old {
                 // The member has kept its data directory and only changed its address, so nobody joins or leaves.
-                return describe(shared, old, &member).await;
+                return update_node(shared, old, &member).await;
             }
-            learn(shared, new, &member, until).await?;
+            admit_learner(shared, new, &member, until).await?;
             if is_voter(shared, old) {
-                return add_voter(shared, new, swap(new, &[old].into())).await;
+                return add_voter(shared, new, build_voter_swap(new, &[old].into())).await;
             }
-            voters(shared, Members::RemoveNodes([old.0].into())).await
+            lock_and_write(shared, RaftMembershipChange::RemoveNodes([old.0].into())).await
         }
-        Change::Relocate { id, member, until } => {
-            if wait_for(shared, &member, until).await? != id {
-                return Err(Refusal::Lives(member.name));
+        MembershipChange::Relocate { id, member, until } => {
+            if wait_for_newcomer(shared, &member, until).await? != id {
+                return Err(RequestRefusal::StillRunning(member.name));
             }
-            describe(shared, id, &member).await
+            update_node(shared, id, &member).await
         }
-        Change::Describe(id, member) => describe(shared, id, &member).await,
+        MembershipChange::UpdateDescription(id, member) => update_node(shared, id, &member).await,
         // Submitting an empty change makes openraft leave a joint membership and keep only the new voter set.
-        Change::Finish => voters(shared, Members::AddVoterIds(BTreeSet::new())).await,
+        MembershipChange::LeaveJointConsensus => {
+            lock_and_write(shared, RaftMembershipChange::AddVoterIds(BTreeSet::new())).await
+        }
     }
 }
 
 /// Builds a single membership change that promotes `new` to voter and removes the voters in `old`.
-pub(super) fn swap(new: Incarnation, old: &BTreeSet<Incarnation>) -> Members {
+pub(super) fn build_voter_swap(new: Incarnation, old: &BTreeSet<Incarnation>) -> RaftMembershipChange {
     let old = old.iter().map(|id| id.0).collect();
-    Members::Batch(vec![Members::AddVoterIds([new.0].into()), Members::RemoveVoters(old)])
+    RaftMembershipChange::Batch(vec![
+        RaftMembershipChange::AddVoterIds([new.0].into()),
+        RaftMembershipChange::RemoveVoters(old),
+    ])
 }
 
-fn raft(shared: &Shared) -> Result<&Raft, Refusal> {
-    shared.raft.get().filter(|r| r.is_leader()).ok_or(Refusal::NotLeader)
+fn require_leader(shared: &SharedRaftState) -> Result<&Raft, RequestRefusal> {
+    shared.raft.get().filter(|r| r.is_leader()).ok_or(RequestRefusal::NotLeader)
 }
 
 /// Like `raft`, but first waits until the current membership and an entry of this term are committed. Until then
 /// openraft refuses every membership change.
-async fn settled(shared: &Shared) -> Result<&Raft, Refusal> {
+async fn require_settled_leader(shared: &SharedRaftState) -> Result<&Raft, RequestRefusal> {
     let is_settled = |metrics: &RaftMetrics| {
         let is_committed = metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
         let has_own_entry = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
         !metrics.state.is_leader() || (is_committed && has_own_entry)
     };
-    let wait = raft(shared)?.wait(Some(CHANGE_DEADLINE));
+    let wait = require_leader(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(is_settled, "the membership is committed").await;
-    let late =
-        |_| Refusal::Unchanged(format!("no majority committed the last change within {CHANGE_DEADLINE:?}"));
+    let late = |_| {
+        RequestRefusal::ChangeUnfinished(format!(
+            "no majority committed the last change within {CHANGE_DEADLINE:?}"
+        ))
+    };
     waited.map_err(late)?;
-    raft(shared)
+    require_leader(shared)
 }
 
-pub(super) fn is_voter(shared: &Shared, id: Incarnation) -> bool {
+pub(super) fn is_voter(shared: &SharedRaftState, id: Incarnation) -> bool {
     shared.raft.get().is_some_and(|raft| raft.voter_ids().any(|voter| voter == id.0))
 }
 
-async fn remove(shared: &Arc<Shared>, ids: &BTreeSet<Incarnation>) -> Result<(), Refusal> {
+async fn remove(shared: &Arc<SharedRaftState>, ids: &BTreeSet<Incarnation>) -> Result<(), RequestRefusal> {
     let (out, learners): (BTreeSet<u64>, BTreeSet<u64>) =
         ids.iter().map(|id| id.0).partition(|id| is_voter(shared, Incarnation(*id)));
     if !learners.is_empty() {
-        voters(shared, Members::RemoveNodes(learners)).await?;
+        lock_and_write(shared, RaftMembershipChange::RemoveNodes(learners)).await?;
     }
-    if out.is_empty() { Ok(()) } else { voters(shared, Members::RemoveVoters(out)).await }
+    if out.is_empty() {
+        Ok(())
+    } else {
+        lock_and_write(shared, RaftMembershipChange::RemoveVoters(out)).await
+    }
 }
 
-async fn voters(shared: &Arc<Shared>, members: Members) -> Result<(), Refusal> {
-    let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
+async fn lock_and_write(
+    shared: &Arc<SharedRaftState>,
+    members: RaftMembershipChange,
+) -> Result<(), RequestRefusal> {
+    let _one_at_a_time = shared.membership_lock.try_lock().map_err(|_| RequestRefusal::ChangeInProgress)?;
     write(shared, members).await
 }
 
 /// Updates the details that the membership stores for `id`, such as its address. Nobody joins or leaves.
-async fn describe(shared: &Arc<Shared>, id: Incarnation, member: &Member) -> Result<(), Refusal> {
-    voters(shared, Members::SetNodes(BTreeMap::from([(id.0, Node::from(member))]))).await
+async fn update_node(
+    shared: &Arc<SharedRaftState>,
+    id: Incarnation,
+    member: &MemberDescription,
+) -> Result<(), RequestRefusal> {
+    lock_and_write(
+        shared,
+        RaftMembershipChange::SetNodes(BTreeMap::from([(id.0, MembershipNode::from(member))])),
+    )
+    .await
 }
 
-async fn add_voter(shared: &Shared, new: Incarnation, members: Members) -> Result<(), Refusal> {
-    let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
-    write_once_known(shared, new, members).await
+async fn add_voter(
+    shared: &SharedRaftState,
+    new: Incarnation,
+    members: RaftMembershipChange,
+) -> Result<(), RequestRefusal> {
+    let _one_at_a_time = shared.membership_lock.try_lock().map_err(|_| RequestRefusal::ChangeInProgress)?;
+    write_promotion(shared, new, members).await
 }
 
 /// Writes a membership change to the log. The caller must hold the `changing` lock. A removed voter leaves the cluster
 /// entirely, rather than becoming a learner.
-pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refusal> {
+pub(super) async fn write(
+    shared: &SharedRaftState,
+    members: RaftMembershipChange,
+) -> Result<(), RequestRefusal> {
     write_if(shared, members, None).await
 }
 
@@ -136,11 +171,11 @@ pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refus
 /// earlier, it would still consider itself removed and refuse to vote. If the leader then died before replicating the
 /// promotion, no new leader could be elected. The change is rejected if the term has changed since the wait, because a
 /// re-elected leader has to check the learner's progress again.
-pub(super) async fn write_once_known(
-    shared: &Shared,
+pub(super) async fn write_promotion(
+    shared: &SharedRaftState,
     new: Incarnation,
-    members: Members,
-) -> Result<(), Refusal> {
+    members: RaftMembershipChange,
+) -> Result<(), RequestRefusal> {
     let has_it = |metrics: &RaftMetrics| {
         let taken_in = metrics.membership_config.log_id().as_ref();
         let matched = metrics.replication.as_ref().map(|replication| replication.get(&new.0));
@@ -148,46 +183,57 @@ pub(super) async fn write_once_known(
     };
     // Stop waiting if this member no longer leads, because only a leader knows the replication progress.
     let over = |metrics: &RaftMetrics| has_it(metrics) != Some(false) || mutant::on(Mutant::VoterKnowsItIsIn);
-    let wait = raft(shared)?.wait(Some(CHANGE_DEADLINE));
+    let wait = require_leader(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(over, "the new voter knows that it is in").await;
-    let metrics = waited.map_err(|_| no_match(CHANGE_DEADLINE))?;
-    has_it(&metrics).ok_or(Refusal::NotLeader)?;
+    let metrics = waited.map_err(|_| catch_up_timeout_refusal(CHANGE_DEADLINE))?;
+    has_it(&metrics).ok_or(RequestRefusal::NotLeader)?;
     let committed_leader_id = metrics.vote.leader_id.to_committed();
     write_if(shared, members, Some(Precondition::CommittedLeaderId { committed_leader_id })).await
 }
 
 async fn write_if(
-    shared: &Shared,
-    members: Members,
+    shared: &SharedRaftState,
+    members: RaftMembershipChange,
     only: Option<Precondition<TypeConfig>>,
-) -> Result<(), Refusal> {
-    let change = settled(shared).await?.change_membership_if(members, false, only);
+) -> Result<(), RequestRefusal> {
+    let change = require_settled_leader(shared).await?.change_membership_if(members, false, only);
     match runtime::timeout(CHANGE_DEADLINE, change).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(unchanged(&error)),
-        Err(_) => Err(Refusal::Unchanged(format!("no majority committed it within {CHANGE_DEADLINE:?}"))),
+        Ok(Err(error)) => Err(refusal_from_write_error(&error)),
+        Err(_) => Err(RequestRefusal::ChangeUnfinished(format!(
+            "no majority committed it within {CHANGE_DEADLINE:?}"
+        ))),
     }
 }
 
 /// Waits until `member` answers at its address. Returns the incarnation that answered.
-async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incarnation, Refusal> {
+async fn wait_for_newcomer(
+    shared: &SharedRaftState,
+    member: &MemberDescription,
+    until: Time,
+) -> Result<Incarnation, RequestRefusal> {
     loop {
-        raft(shared)?;
-        let why = match newcomer(shared, member).await? {
+        require_leader(shared)?;
+        let why = match identify_newcomer(shared, member).await? {
             Ok(id) => return Ok(id),
             Err(why) => why,
         };
         if clock::now() >= until {
-            return Err(Refusal::NotThere(member.name.clone(), member.peer.clone(), why));
+            return Err(RequestRefusal::NotReadyAtAddress(member.name.clone(), member.peer.clone(), why));
         }
-        runtime::sleep(ASK_INTERVAL).await;
+        runtime::sleep(HELLO_INTERVAL).await;
     }
 }
 
 /// Adds the incarnation `id` of `member` as a learner, which receives the log.
-async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
-    let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
-    let node = Node::from(member);
+async fn admit_learner(
+    shared: &SharedRaftState,
+    id: Incarnation,
+    member: &MemberDescription,
+    until: Time,
+) -> Result<(), RequestRefusal> {
+    let _one_at_a_time = shared.membership_lock.try_lock().map_err(|_| RequestRefusal::ChangeInProgress)?;
+    let node = MembershipNode::from(member);
     add_learner(shared, id, node, until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
     // Remove stale learners with the same name. A stale learner is left behind when a learner's data directory is
     // wiped, and nothing else would remove it.
@@ -195,34 +241,34 @@ async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -
     let gone = of_name.map(|(of, _)| of).filter(|of| *of != id && !is_voter(shared, *of));
     let gone: BTreeSet<u64> = gone.map(|of| of.0).collect();
     if !gone.is_empty() {
-        write(shared, Members::RemoveNodes(gone)).await?;
+        write(shared, RaftMembershipChange::RemoveNodes(gone)).await?;
     }
     tracing::info!(member = %member.name, incarnation = %id, "added as a learner");
     // Wait for the learner's first report. Until then the learner seems silent, and its promotion would be refused.
-    shared.reports.until_heard_of(&member.name, FIRST_REPORT_WAIT).await;
-    fault!(wait "member.learner", error(e) => return Err(Refusal::Unchanged(e.to_string())));
+    shared.reports.wait_for_report(&member.name, FIRST_REPORT_WAIT).await;
+    fault!(wait "member.learner", error(e) => return Err(RequestRefusal::ChangeUnfinished(e.to_string())));
     Ok(())
 }
 
 /// Adds a learner and waits until it has caught up. The caller must hold the `changing` lock.
 pub(super) async fn add_learner(
-    shared: &Shared,
+    shared: &SharedRaftState,
     id: Incarnation,
-    node: Node,
+    node: MembershipNode,
     patience: Duration,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestRefusal> {
     let waits_for_learner = !mutant::on(Mutant::VoterKnowsItIsIn);
-    let learn = settled(shared).await?.add_learner(id.0, node, waits_for_learner);
+    let learn = require_settled_leader(shared).await?.add_learner(id.0, node, waits_for_learner);
     match runtime::timeout(patience, learn).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(unchanged(&error)),
-        Err(_) => Err(no_match(patience)),
+        Ok(Err(error)) => Err(refusal_from_write_error(&error)),
+        Err(_) => Err(catch_up_timeout_refusal(patience)),
     }
 }
 
 /// openraft refuses a write with `ForwardToLeader` also while it leads without a majority.
-fn unchanged(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
-    Refusal::Unchanged(match error.api_error() {
+fn refusal_from_write_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> RequestRefusal {
+    RequestRefusal::ChangeUnfinished(match error.api_error() {
         Some(ClientWriteError::ForwardToLeader(_)) => {
             "this member has no majority, or is no longer the owner".to_owned()
         }
@@ -230,17 +276,21 @@ fn unchanged(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Ref
     })
 }
 
-fn no_match(patience: Duration) -> Refusal {
-    Refusal::Unchanged(format!("the newcomer did not catch up within {patience:.0?}"))
+fn catch_up_timeout_refusal(patience: Duration) -> RequestRefusal {
+    RequestRefusal::ChangeUnfinished(format!("the newcomer did not catch up within {patience:.0?}"))
 }
 
 /// Sends `Hello` to `member`. Returns the member's incarnation, or the reason why the member is not ready yet.
-async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation, String>, Refusal> {
-    let there = match hello(shared, member).await {
+async fn identify_newcomer(
+    shared: &SharedRaftState,
+    member: &MemberDescription,
+) -> Result<Result<Incarnation, String>, RequestRefusal> {
+    let there = match send_hello(shared, member).await {
         Ok(there) => there,
         Err(error) => return Ok(Err(error.to_string())),
     };
-    let another = |who: String| Refusal::AnotherThere(member.peer.clone(), who, member.name.clone());
+    let another =
+        |who: String| RequestRefusal::OtherMemberAtAddress(member.peer.clone(), who, member.name.clone());
     if there.member != member.name.as_str() {
         return Err(another(there.member));
     }
@@ -248,7 +298,7 @@ async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation
     if shared.nodes().get(&id).is_some_and(|node| node.name != there.member) {
         return Err(another(format!("a data directory that is a member already ({id})")));
     }
-    match GroupId::from_bytes(&there.group) {
+    match ClusterId::from_bytes(&there.group) {
         Some(group) if Some(group) == shared.store.group() => Ok(Ok(id)),
         Some(group) => {
             Err(another(format!("{} of another cluster (id {:.8})", there.member, group.to_string())))

@@ -27,8 +27,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Shared;
-use super::types::Node;
+use super::SharedRaftState;
+use super::types::MembershipNode;
 use vipd_api::proto;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_model::{Incarnation, Time};
@@ -39,16 +39,16 @@ const STRAY_MEMORY: Duration = Duration::from_secs(6);
 
 /// A host that claims to be a member but is not at that member's address. Its reports are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stray {
+pub struct StrayHost {
     pub member: String,
     /// The source address of its requests.
     pub source: Option<IpAddr>,
-    pub kind: StrayKind,
+    pub kind: StrayHostKind,
 }
 
-/// What is known about a [`Stray`].
+/// What is known about a [`StrayHost`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StrayKind {
+pub enum StrayHostKind {
     /// The host has the member's data directory. It may be the member itself, at a new address.
     Unconfirmed,
     /// The host is a clone but does not know it, so it may even be the leader. Its reports alternate with those of the
@@ -63,37 +63,37 @@ pub enum StrayKind {
 }
 
 /// Tracks clones of the other members, and whether this process is itself a clone.
-pub(super) struct Clones {
+pub(super) struct CloneDetector {
     /// When this process began, in nanoseconds since the host booted. It also serves as the id of the process.
-    began: Time,
+    process_started_at: Time,
     is_clone: AtomicBool,
     /// Wakes the task that holds the lifeline when `is_clone` has changed.
     changed: Notify,
-    hosts: Mutex<Hosts>,
+    hosts: Mutex<ObservedHosts>,
 }
 
 #[derive(Default)]
-struct Hosts {
-    residents: BTreeMap<Incarnation, Resident>,
+struct ObservedHosts {
+    responders: BTreeMap<Incarnation, RespondingProcess>,
     /// The stray hosts, keyed by the member name that they use. Each entry includes the time of the host's last
     /// request.
-    strays: BTreeMap<String, (Time, Stray)>,
+    strays: BTreeMap<String, (Time, StrayHost)>,
     /// The arrival time and source address of each member's last accepted report.
-    accepted: BTreeMap<Incarnation, (Time, IpAddr)>,
+    accepted_reports: BTreeMap<Incarnation, (Time, IpAddr)>,
 }
 
 /// The process that most recently answered a request sent to a member's address.
 #[derive(Clone, Copy)]
-struct Resident {
+struct RespondingProcess {
     process: u64,
     /// The send time of the last request that `process` answered.
-    asked: Time,
+    request_sent_at: Time,
     /// The source address of the reports from the member's host. It can differ from the dialled address if the host is
     /// behind NAT or has several addresses.
     source: Option<IpAddr>,
 }
 
-impl Clones {
+impl CloneDetector {
     /// Sets `is_clone`. Returns true if the value changed.
     fn set_clone(&self, is_clone: bool) -> bool {
         let has_changed = self.is_clone.swap(is_clone, Ordering::Relaxed) != is_clone;
@@ -109,11 +109,16 @@ impl Clones {
     }
 
     pub(super) fn new(began: Time) -> Self {
-        Self { began, is_clone: AtomicBool::new(false), changed: Notify::new(), hosts: Mutex::default() }
+        Self {
+            process_started_at: began,
+            is_clone: AtomicBool::new(false),
+            changed: Notify::new(),
+            hosts: Mutex::default(),
+        }
     }
 
-    pub(super) fn own_process(&self) -> u64 {
-        self.began.as_nanos()
+    pub(super) fn own_process_id(&self) -> u64 {
+        self.process_started_at.as_nanos()
     }
 
     pub(super) fn is_clone(&self) -> bool {
@@ -121,34 +126,39 @@ impl Clones {
     }
 
     /// Records that `process` answered a request at the address of `member`. `asked` is when the request was sent.
-    pub(super) fn note_answer(&self, member: Incarnation, process: u64, asked: Time) {
+    pub(super) fn note_response(&self, member: Incarnation, process: u64, asked: Time) {
         let mut hosts = self.hosts.lock();
-        let source = hosts.residents.get(&member).and_then(|resident| resident.source);
-        hosts.residents.insert(member, Resident { process, asked, source });
+        let source = hosts.responders.get(&member).and_then(|resident| resident.source);
+        hosts.responders.insert(member, RespondingProcess { process, request_sent_at: asked, source });
     }
 
     /// Returns when we sent the last report that `member` has answered.
-    pub(super) fn last_answer(&self, member: Incarnation) -> Option<Time> {
-        self.hosts.lock().residents.get(&member).map(|resident| resident.asked)
+    pub(super) fn last_answered_report_at(&self, member: Incarnation) -> Option<Time> {
+        self.hosts.lock().responders.get(&member).map(|resident| resident.request_sent_at)
     }
 
     /// Returns `Some` if the last response from the address of `member` did not come from `process`. The value is the
     /// time since we sent the request that the other process answered.
-    pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
-        let resident = *self.hosts.lock().residents.get(&member)?;
-        (resident.process != process).then(|| now.since(resident.asked))
+    pub(super) fn time_since_other_responded(
+        &self,
+        member: Incarnation,
+        process: u64,
+        now: Time,
+    ) -> Option<Duration> {
+        let resident = *self.hosts.lock().responders.get(&member)?;
+        (resident.process != process).then(|| now.since(resident.request_sent_at))
     }
 
     /// Returns true if the report in `request` comes from the real member. Otherwise records the sender as a stray.
-    pub(super) fn accepts(
+    pub(super) fn accept_report(
         &self,
-        (id, node): (Incarnation, &Node),
+        (id, node): (Incarnation, &MembershipNode),
         request: &proto::ReportRequest,
         source: Option<IpAddr>,
         now: Time,
     ) -> bool {
         let mut hosts = self.hosts.lock();
-        let is_own = match hosts.residents.get_mut(&id) {
+        let is_own = match hosts.responders.get_mut(&id) {
             _ if request.is_clone => false,
             Some(resident) if resident.process == request.process => {
                 resident.source = source;
@@ -158,44 +168,50 @@ impl Clones {
         };
         if !is_own {
             let kind = if request.is_clone {
-                StrayKind::Clone
-            } else if hosts.alternates((id, node), source, now) {
-                StrayKind::Rival
+                StrayHostKind::Clone
+            } else if hosts.do_reports_alternate((id, node), source, now) {
+                StrayHostKind::Rival
             } else {
-                StrayKind::Unconfirmed
+                StrayHostKind::Unconfirmed
             };
-            hosts.note(Stray { member: node.name.clone(), source, kind }, now);
+            hosts.note_stray(StrayHost { member: node.name.clone(), source, kind }, now);
         } else if let Some(source) = source {
-            hosts.accepted.insert(id, (now, source));
+            hosts.accepted_reports.insert(id, (now, source));
         }
         is_own
     }
 
     /// Records a refused request to join. The host used the name `member`, but lacks that member's data directory.
-    pub(super) fn note_refused(&self, member: &str, source: Option<IpAddr>, kind: StrayKind, now: Time) {
-        self.hosts.lock().note(Stray { member: member.to_owned(), source, kind }, now);
+    pub(super) fn note_refused_join(
+        &self,
+        member: &str,
+        source: Option<IpAddr>,
+        kind: StrayHostKind,
+        now: Time,
+    ) {
+        self.hosts.lock().note_stray(StrayHost { member: member.to_owned(), source, kind }, now);
     }
 
-    pub(super) fn strays(&self, now: Time) -> Vec<Stray> {
+    pub(super) fn strays(&self, now: Time) -> Vec<StrayHost> {
         let hosts = self.hosts.lock();
         let recent = hosts.strays.values().filter(|(at, _)| now.since(*at) < STRAY_MEMORY);
         recent.map(|(_, stray)| stray.clone()).collect()
     }
 
     /// Forgets the members that have left the cluster.
-    pub(super) fn keep_only(&self, members: &[(Incarnation, Node)]) {
+    pub(super) fn retain_members(&self, members: &[(Incarnation, MembershipNode)]) {
         let is_member = |known: &Incarnation| members.iter().any(|(id, _)| id == known);
         let mut hosts = self.hosts.lock();
-        hosts.residents.retain(|known, _| is_member(known));
-        hosts.accepted.retain(|known, _| is_member(known));
+        hosts.responders.retain(|known, _| is_member(known));
+        hosts.accepted_reports.retain(|known, _| is_member(known));
     }
 
     /// Returns true if another process answered at this member's address while this process was already running. That
     /// answer was given no earlier than `sent - ago`. A restart cannot cause a false positive, because the previous
     /// process exited before this one started. Halving the uptime leaves a safety margin, because `ago` was measured on
     /// another member's clock.
-    fn ran_beside(&self, ago: Duration, sent: Time) -> bool {
-        ago < sent.since(self.began) / 2
+    fn ran_concurrently(&self, ago: Duration, sent: Time) -> bool {
+        ago < sent.since(self.process_started_at) / 2
     }
 }
 
@@ -203,8 +219,8 @@ impl Clones {
 /// process is accepted if it runs on the member's host. It is also accepted if it is configured with a new address and
 /// the old address no longer responds.
 fn is_successor(
-    resident: Option<Resident>,
-    node: &Node,
+    resident: Option<RespondingProcess>,
+    node: &MembershipNode,
     request: &proto::ReportRequest,
     source: Option<IpAddr>,
     now: Time,
@@ -216,35 +232,43 @@ fn is_successor(
         return true;
     }
     let has_moved = request.member.as_ref().is_some_and(|own| !own.peer.eq_ignore_ascii_case(&node.peer));
-    has_moved && resident.is_none_or(|resident| now.since(resident.asked) >= REPORT_TIMEOUT)
+    has_moved && resident.is_none_or(|resident| now.since(resident.request_sent_at) >= REPORT_TIMEOUT)
 }
 
-impl Hosts {
+impl ObservedHosts {
     /// Returns true if reports alternate between two hosts: the member's own host has reported since the last request
     /// from the stray at `source`.
-    fn alternates(&self, (id, node): (Incarnation, &Node), source: Option<IpAddr>, now: Time) -> bool {
+    fn do_reports_alternate(
+        &self,
+        (id, node): (Incarnation, &MembershipNode),
+        source: Option<IpAddr>,
+        now: Time,
+    ) -> bool {
         let Some((noted, stray)) = self.strays.get(&node.name) else { return false };
         let is_same_stray = stray.source == source && now.since(*noted) < STRAY_MEMORY;
-        is_same_stray && self.accepted.get(&id).is_some_and(|(at, own)| at > noted && Some(*own) != source)
+        is_same_stray
+            && self.accepted_reports.get(&id).is_some_and(|(at, own)| at > noted && Some(*own) != source)
     }
 
-    fn note(&mut self, stray: Stray, now: Time) {
+    fn note_stray(&mut self, stray: StrayHost, now: Time) {
         self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_MEMORY);
         let known = self.strays.get(&stray.member).map(|(_, known)| known.kind);
         let (member, source) = (&stray.member, stray.source.map(tracing::field::display));
         match stray.kind {
             kind if known == Some(kind) => {}
-            StrayKind::Unconfirmed if known.is_some() => return,
-            StrayKind::Namesake if known == Some(StrayKind::Clone) => return,
-            StrayKind::Rival if matches!(known, Some(StrayKind::Clone | StrayKind::Namesake)) => return,
-            StrayKind::Unconfirmed => {}
-            StrayKind::Rival => {
+            StrayHostKind::Unconfirmed if known.is_some() => return,
+            StrayHostKind::Namesake if known == Some(StrayHostKind::Clone) => return,
+            StrayHostKind::Rival if matches!(known, Some(StrayHostKind::Clone | StrayHostKind::Namesake)) => {
+                return;
+            }
+            StrayHostKind::Unconfirmed => {}
+            StrayHostKind::Rival => {
                 tracing::warn!(%member, source, "a second host reports in a member's name: stop vipd on that host");
             }
-            StrayKind::Clone => {
+            StrayHostKind::Clone => {
                 tracing::warn!(%member, source, "a second host runs as a clone of a member: stop vipd on that host");
             }
-            StrayKind::Namesake => {
+            StrayHostKind::Namesake => {
                 tracing::warn!(%member, source, "a second host asks to join in the name of a running member: refused");
             }
         }
@@ -252,11 +276,11 @@ impl Hosts {
     }
 }
 
-impl Shared {
+impl SharedRaftState {
     /// Handles a response which says that another process has answered at this member's address. `sent` is when this
     /// process sent its report. If both processes ran at the same time, this one is a clone.
-    pub(super) fn on_other_answered(&self, ago: Duration, sent: Time) {
-        if self.clones.ran_beside(ago, sent) && self.clones.set_clone(true) {
+    pub(super) fn on_other_process_responded(&self, ago: Duration, sent: Time) {
+        if self.clone_detector.ran_concurrently(ago, sent) && self.clone_detector.set_clone(true) {
             tracing::error!("{}", self.clone_reason());
             self.update_elections();
         }
@@ -264,8 +288,8 @@ impl Shared {
 
     /// Clears the clone flag when a request arrives from the cluster. The request proves that this process is at the
     /// member's address.
-    pub(super) fn on_called(&self) {
-        if self.clones.set_clone(false) {
+    pub(super) fn on_request_received(&self) {
+        if self.clone_detector.set_clone(false) {
             tracing::warn!("the cluster now reaches this host as {}: it takes part again", self.name);
             self.update_elections();
         }
@@ -273,7 +297,7 @@ impl Shared {
 
     /// Returns the message that a clone shows in its log and in `status` to explain why it is not a member.
     pub(super) fn clone_reason(&self) -> String {
-        let address = self.node(self.me).map_or_default(|node| node.peer);
+        let address = self.node(self.incarnation).map_or_default(|node| node.peer);
         format!(
             "this host is a clone of {0}: another host with the same name and data directory has answered at {address}. \
              Stop vipd here (systemctl disable --now vipd), or, if that host is gone for good, run vipctl member replace \

@@ -9,16 +9,18 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use crate::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use crate::types::{
+    LogId, Membership, MembershipNode, RaftLogEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+};
 use vipd_api::proto;
 pub use vipd_api::unpack::MAX_ENTRIES;
-use vipd_engine::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
+use vipd_engine::ledger::{Ledger, LedgerCommand, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
 
 /// The maximum number of nodes in a membership. A cluster has a handful of members, plus their old incarnations during
 /// replacements.
 pub const MAX_NODES: usize = 64;
 /// The maximum number of voter sets in a joint configuration. openraft uses two. The rest is headroom.
-pub const MAX_CONFIGS: usize = 7;
+pub const MAX_VOTER_SETS: usize = 7;
 /// The maximum size of a command. A command names only a few members and routes, so anything larger is a mistake. An
 /// oversized command must be refused before it is proposed, because a member exits if its log cannot store an entry.
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
@@ -38,18 +40,18 @@ pub const MAX_ZONE_BYTES: usize = 64;
 /// The maximum term or log index. Even at one new term per millisecond, a cluster would need 8900 years to reach this
 /// limit, so a larger number must be forged or corrupt. It must not reach openraft, which increments these numbers
 /// without checking for overflow.
-pub const MAX_NUMBER: u64 = 1 << 48;
+pub const MAX_TERM_OR_INDEX: u64 = 1 << 48;
 
 /// How far a received term may be ahead of the member's own. Even an election every 100 ms for a whole day stays within
 /// this limit.
 ///
-/// Without this limit, one message could raise the whole cluster's term to [`MAX_NUMBER`], after which no election would
+/// Without this limit, one message could raise the whole cluster's term to [`MAX_TERM_OR_INDEX`], after which no election would
 /// be possible. With the limit, reaching that term takes 2^28 messages, and each of them costs a write to disk.
 pub const TERMS_AHEAD_MAX: u64 = 1 << 20;
 
 /// Returns true if `term` is at most [`TERMS_AHEAD_MAX`] ahead of this member's term `own`. Any term is accepted while
 /// `own` is still 0.
-pub(super) fn in_reach(own: u64, term: u64) -> bool {
+pub(super) fn is_term_plausible(own: u64, term: u64) -> bool {
     own == 0 || term <= own.saturating_add(TERMS_AHEAD_MAX)
 }
 
@@ -63,19 +65,19 @@ pub enum CodecError {
     #[error("{what} has {found} bytes, more than {max}")]
     TooLong { what: &'static str, found: usize, max: usize },
     #[error("{what} {found} is beyond what a cluster can reach")]
-    TooGreat { what: &'static str, found: u64 },
+    OutOfRange { what: &'static str, found: u64 },
     #[error("voter {0:016x} has no node")]
     VoterWithoutNode(u64),
     #[error("a configuration without voters")]
     NoVoters,
     #[error("a snapshot's membership and its place do not go together")]
-    MembershipPlace,
+    MembershipLogIdMismatch,
     #[error("the entry at {found} follows {expected}")]
     NotConsecutive { found: LogId, expected: u64 },
     #[error("{what}'s vote is of the wrong kind: {found}")]
-    VoteKind { what: &'static str, found: Vote },
+    WrongVoteKind { what: &'static str, found: Vote },
     #[error("the response refers to an entry that the append did not name")]
-    NotSent,
+    EntryNotSent,
     #[error("not a command: {0}")]
     Command(#[source] serde_json::Error),
     #[error("not a ledger: {0}")]
@@ -84,44 +86,47 @@ pub enum CodecError {
 
 /// A value that can be sent as a message. `to_proto` fails only if the value is beyond a limit of this module.
 /// `from_proto` never panics, whatever the message contains.
-pub trait Wire: Sized {
+pub trait ProtoConvertible: Sized {
     type Message;
     fn to_proto(&self) -> Result<Self::Message, CodecError>;
     fn from_proto(message: Self::Message) -> Result<Self, CodecError>;
 }
 
-fn bounded(what: &'static str, found: u64) -> Result<u64, CodecError> {
-    if found > MAX_NUMBER { Err(CodecError::TooGreat { what, found }) } else { Ok(found) }
+fn check_term_or_index(what: &'static str, found: u64) -> Result<u64, CodecError> {
+    if found > MAX_TERM_OR_INDEX { Err(CodecError::OutOfRange { what, found }) } else { Ok(found) }
 }
 
-fn at_most(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
+fn check_count(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
     if found > max { Err(CodecError::TooMany { what, found, max }) } else { Ok(()) }
 }
 
-fn short(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
+fn check_size(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
     if found > max { Err(CodecError::TooLong { what, found, max }) } else { Ok(()) }
 }
 
-fn required<T: Wire>(what: &'static str, message: Option<T::Message>) -> Result<T, CodecError> {
+fn decode_required<T: ProtoConvertible>(
+    what: &'static str,
+    message: Option<T::Message>,
+) -> Result<T, CodecError> {
     T::from_proto(message.ok_or(CodecError::Missing(what))?)
 }
 
-fn optional<T: Wire>(message: Option<T::Message>) -> Result<Option<T>, CodecError> {
+fn decode_optional<T: ProtoConvertible>(message: Option<T::Message>) -> Result<Option<T>, CodecError> {
     message.map(T::from_proto).transpose()
 }
 
-fn optional_to<T: Wire>(value: &Option<T>) -> Result<Option<T::Message>, CodecError> {
+fn encode_optional<T: ProtoConvertible>(value: &Option<T>) -> Result<Option<T::Message>, CodecError> {
     value.as_ref().map(T::to_proto).transpose()
 }
 
 /// Serializes `command` as JSON, and fails if it is too large for the log. Call this before proposing a command.
-pub fn command_bytes(command: &Command) -> Result<Vec<u8>, CodecError> {
+pub fn encode_command(command: &LedgerCommand) -> Result<Vec<u8>, CodecError> {
     let bytes = serde_json::to_vec(command).map_err(CodecError::Command)?;
-    short("a command", bytes.len(), MAX_COMMAND_BYTES)?;
+    check_size("a command", bytes.len(), MAX_COMMAND_BYTES)?;
     Ok(bytes)
 }
 
-impl Wire for LogId {
+impl ProtoConvertible for LogId {
     type Message = proto::LogId;
 
     fn to_proto(&self) -> Result<proto::LogId, CodecError> {
@@ -129,12 +134,12 @@ impl Wire for LogId {
     }
 
     fn from_proto(message: proto::LogId) -> Result<Self, CodecError> {
-        let term = bounded("term", message.term)?;
-        Ok(LogId::new_term_index(term, bounded("index", message.index)?))
+        let term = check_term_or_index("term", message.term)?;
+        Ok(LogId::new_term_index(term, check_term_or_index("index", message.index)?))
     }
 }
 
-impl Wire for Vote {
+impl ProtoConvertible for Vote {
     type Message = proto::RaftVote;
 
     fn to_proto(&self) -> Result<proto::RaftVote, CodecError> {
@@ -146,7 +151,7 @@ impl Wire for Vote {
     }
 
     fn from_proto(message: proto::RaftVote) -> Result<Self, CodecError> {
-        let term = bounded("term", message.term)?;
+        let term = check_term_or_index("term", message.term)?;
         Ok(if message.committed {
             Vote::new_committed(term, message.voted_for)
         } else {
@@ -155,13 +160,13 @@ impl Wire for Vote {
     }
 }
 
-impl Wire for Membership {
+impl ProtoConvertible for Membership {
     type Message = proto::Membership;
 
     fn to_proto(&self) -> Result<proto::Membership, CodecError> {
         let configs = self.get_joint_config();
-        at_most("configurations", configs.len(), MAX_CONFIGS)?;
-        at_most("nodes", self.nodes().count(), MAX_NODES)?;
+        check_count("configurations", configs.len(), MAX_VOTER_SETS)?;
+        check_count("nodes", self.nodes().count(), MAX_NODES)?;
         let voters = |ids: &BTreeSet<u64>| proto::Voters { ids: ids.iter().copied().collect() };
         let mut nodes = BTreeMap::new();
         for (id, node) in self.nodes() {
@@ -171,15 +176,15 @@ impl Wire for Membership {
     }
 
     fn from_proto(message: proto::Membership) -> Result<Self, CodecError> {
-        at_most("configurations", message.configs.len(), MAX_CONFIGS)?;
-        at_most("nodes", message.nodes.len(), MAX_NODES)?;
+        check_count("configurations", message.configs.len(), MAX_VOTER_SETS)?;
+        check_count("nodes", message.nodes.len(), MAX_NODES)?;
         let mut nodes = BTreeMap::new();
         for (id, node) in message.nodes {
-            nodes.insert(id, Node::from_proto(node)?);
+            nodes.insert(id, MembershipNode::from_proto(node)?);
         }
         let mut configs = Vec::new();
         for config in message.configs {
-            at_most("voters", config.ids.len(), MAX_NODES)?;
+            check_count("voters", config.ids.len(), MAX_NODES)?;
             let ids: BTreeSet<u64> = config.ids.into_iter().collect();
             if ids.is_empty() {
                 return Err(CodecError::NoVoters);
@@ -193,7 +198,7 @@ impl Wire for Membership {
     }
 }
 
-impl Wire for Node {
+impl ProtoConvertible for MembershipNode {
     type Message = proto::RaftNode;
 
     fn to_proto(&self) -> Result<proto::RaftNode, CodecError> {
@@ -209,7 +214,7 @@ impl Wire for Node {
     }
 
     fn from_proto(message: proto::RaftNode) -> Result<Self, CodecError> {
-        let node = Node {
+        let node = MembershipNode {
             name: message.name,
             peer: message.peer,
             admin: message.admin,
@@ -222,21 +227,21 @@ impl Wire for Node {
     }
 }
 
-fn check_lengths(node: &Node) -> Result<(), CodecError> {
-    short("a name", node.name.len(), MAX_TEXT_BYTES)?;
-    short("an address", node.peer.len(), MAX_TEXT_BYTES)?;
-    short("an address", node.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
-    short("a zone", node.zone.as_ref().map_or(0, String::len), MAX_ZONE_BYTES)
+fn check_lengths(node: &MembershipNode) -> Result<(), CodecError> {
+    check_size("a name", node.name.len(), MAX_TEXT_BYTES)?;
+    check_size("an address", node.peer.len(), MAX_TEXT_BYTES)?;
+    check_size("an address", node.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+    check_size("a zone", node.zone.as_ref().map_or(0, String::len), MAX_ZONE_BYTES)
 }
 
-impl Wire for Entry {
+impl ProtoConvertible for RaftLogEntry {
     type Message = proto::Entry;
 
     fn to_proto(&self) -> Result<proto::Entry, CodecError> {
         use proto::entry::Payload;
         let payload = match &self.payload {
             EntryPayload::Blank => Payload::Blank(proto::Blank {}),
-            EntryPayload::Normal(command) => Payload::Command(command_bytes(command)?),
+            EntryPayload::Normal(command) => Payload::Command(encode_command(command)?),
             EntryPayload::Membership(membership) => Payload::Membership(membership.to_proto()?),
         };
         Ok(proto::Entry { log_id: Some(self.log_id.to_proto()?), payload: Some(payload) })
@@ -244,11 +249,11 @@ impl Wire for Entry {
 
     fn from_proto(message: proto::Entry) -> Result<Self, CodecError> {
         use proto::entry::Payload;
-        let log_id = required("an entry's place", message.log_id)?;
+        let log_id = decode_required("an entry's place", message.log_id)?;
         let payload = match message.payload.ok_or(CodecError::Missing("an entry's payload"))? {
             Payload::Blank(proto::Blank {}) => EntryPayload::Blank,
             Payload::Command(bytes) => {
-                short("a command", bytes.len(), MAX_COMMAND_BYTES)?;
+                check_size("a command", bytes.len(), MAX_COMMAND_BYTES)?;
                 let command = serde_json::from_slice(&bytes).map_err(CodecError::Command)?;
                 EntryPayload::Normal(command)
             }
@@ -262,44 +267,44 @@ impl Wire for Entry {
                 EntryPayload::Membership(membership)
             }
         };
-        Ok(Entry { log_id, payload })
+        Ok(RaftLogEntry { log_id, payload })
     }
 }
 
 /// Checks that the vote in a leader's message is committed. Otherwise openraft would mistake the sender of an
 /// uncommitted vote for an established leader.
-fn leaders(what: &'static str, vote: Vote) -> Result<Vote, CodecError> {
-    if vote.committed { Ok(vote) } else { Err(CodecError::VoteKind { what, found: vote }) }
+fn require_committed_vote(what: &'static str, vote: Vote) -> Result<Vote, CodecError> {
+    if vote.committed { Ok(vote) } else { Err(CodecError::WrongVoteKind { what, found: vote }) }
 }
 
-impl Wire for AppendEntriesRequest<TypeConfig> {
+impl ProtoConvertible for AppendEntriesRequest<TypeConfig> {
     type Message = proto::AppendRequest;
 
     fn to_proto(&self) -> Result<proto::AppendRequest, CodecError> {
-        at_most("entries", self.entries.len(), MAX_ENTRIES)?;
+        check_count("entries", self.entries.len(), MAX_ENTRIES)?;
         Ok(proto::AppendRequest {
             envelope: None,
             vote: Some(self.vote.to_proto()?),
-            prev_log_id: optional_to(&self.prev_log_id)?,
-            entries: self.entries.iter().map(Wire::to_proto).collect::<Result<_, _>>()?,
-            leader_commit: optional_to(&self.leader_commit)?,
+            prev_log_id: encode_optional(&self.prev_log_id)?,
+            entries: self.entries.iter().map(ProtoConvertible::to_proto).collect::<Result<_, _>>()?,
+            leader_commit: encode_optional(&self.leader_commit)?,
         })
     }
 
     fn from_proto(message: proto::AppendRequest) -> Result<Self, CodecError> {
-        at_most("entries", message.entries.len(), MAX_ENTRIES)?;
-        let vote = leaders("an append", required("an append's vote", message.vote)?)?;
-        let prev_log_id: Option<LogId> = optional(message.prev_log_id)?;
-        let mut entries: Vec<Entry> = Vec::with_capacity(message.entries.len());
+        check_count("entries", message.entries.len(), MAX_ENTRIES)?;
+        let vote = require_committed_vote("an append", decode_required("an append's vote", message.vote)?)?;
+        let prev_log_id: Option<LogId> = decode_optional(message.prev_log_id)?;
+        let mut entries: Vec<RaftLogEntry> = Vec::with_capacity(message.entries.len());
         let mut term = prev_log_id.map_or(0, |id| id.leader_id.term);
         let mut index = prev_log_id.map_or(0, |id| id.index + 1);
-        at_most(
+        check_count(
             "the commands' values",
-            message.entries.iter().map(command_values).sum(),
+            message.entries.iter().map(count_command_values).sum(),
             MAX_COMMAND_VALUES,
         )?;
         for entry in message.entries {
-            let entry = Entry::from_proto(entry)?;
+            let entry = RaftLogEntry::from_proto(entry)?;
             let id = entry.log_id;
             // Raft paper, section 5.3: a leader's log has no holes and its terms never decrease.
             if id.index != index || id.leader_id.term < term {
@@ -309,23 +314,23 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
             entries.push(entry);
         }
         if term > vote.leader_id.term {
-            return Err(CodecError::TooGreat { what: "term", found: term });
+            return Err(CodecError::OutOfRange { what: "term", found: term });
         }
-        let leader_commit = optional(message.leader_commit)?;
+        let leader_commit = decode_optional(message.leader_commit)?;
         Ok(Self { vote, prev_log_id, entries, leader_commit })
     }
 }
 
 /// The response to an append. Unlike openraft's result, it does not repeat the log ids from the request.
 #[derive(Debug)]
-pub enum AppendAnswer {
+pub enum AppendOutcome {
     Success,
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
 }
 
-impl From<AppendResult<TypeConfig>> for AppendAnswer {
+impl From<AppendResult<TypeConfig>> for AppendOutcome {
     fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             // There is no partial success, because openraft accepts either all entries of an append or none.
@@ -338,7 +343,7 @@ impl From<AppendResult<TypeConfig>> for AppendAnswer {
     }
 }
 
-impl AppendAnswer {
+impl AppendOutcome {
     /// Converts this response into openraft's result for `request`. Fails if the response is inconsistent with the
     /// request.
     pub(super) fn into_result(
@@ -351,18 +356,19 @@ impl AppendAnswer {
             Self::Success => Ok(Ok(sent.next_back().or(previous))),
             Self::PartialSuccess(last) => {
                 let was_sent = last == previous || sent.any(|id| Some(id) == last);
-                if was_sent { Ok(Ok(last)) } else { Err(CodecError::NotSent) }
+                if was_sent { Ok(Ok(last)) } else { Err(CodecError::EntryNotSent) }
             }
-            Self::Conflict => {
-                Ok(Err(AppendError::Conflict { log_id: previous.ok_or(CodecError::NotSent)?, hint: None }))
-            }
+            Self::Conflict => Ok(Err(AppendError::Conflict {
+                log_id: previous.ok_or(CodecError::EntryNotSent)?,
+                hint: None,
+            })),
             Self::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
         }
     }
 }
 
 /// The transport sets and reads `granted_ms`, so `to_proto` leaves it at zero and `from_proto` ignores it.
-impl Wire for AppendAnswer {
+impl ProtoConvertible for AppendOutcome {
     type Message = proto::AppendResponse;
 
     fn to_proto(&self) -> Result<proto::AppendResponse, CodecError> {
@@ -370,7 +376,7 @@ impl Wire for AppendAnswer {
         let result = match self {
             Self::Success => Answer::Success(proto::Blank {}),
             Self::PartialSuccess(log_id) => {
-                Answer::Partial(proto::PartialSuccess { log_id: optional_to(log_id)? })
+                Answer::Partial(proto::PartialSuccess { log_id: encode_optional(log_id)? })
             }
             Self::Conflict => Answer::Conflict(proto::Blank {}),
             Self::HigherVote(vote) => Answer::HigherVote(vote.to_proto()?),
@@ -382,7 +388,7 @@ impl Wire for AppendAnswer {
         use proto::append_response::Result as Answer;
         Ok(match message.result.ok_or(CodecError::Missing("an append's result"))? {
             Answer::Success(proto::Blank {}) => Self::Success,
-            Answer::Partial(partial) => Self::PartialSuccess(optional(partial.log_id)?),
+            Answer::Partial(partial) => Self::PartialSuccess(decode_optional(partial.log_id)?),
             Answer::Conflict(proto::Blank {}) => Self::Conflict,
             Answer::HigherVote(vote) => Self::HigherVote(Vote::from_proto(vote)?),
         })
@@ -392,47 +398,47 @@ impl Wire for AppendAnswer {
 /// These conversions skip `ended_term`, because the transport sets and reads that field in both the request and the
 /// response. A leadership transfer is encoded as a flag only, and the receiving voter fills in which leader is
 /// transferring (`serve.rs`).
-impl Wire for VoteRequest<TypeConfig> {
+impl ProtoConvertible for VoteRequest<TypeConfig> {
     type Message = proto::VoteRequest;
 
     fn to_proto(&self) -> Result<proto::VoteRequest, CodecError> {
         Ok(proto::VoteRequest {
             envelope: None,
             vote: Some(self.vote.to_proto()?),
-            last_log_id: optional_to(&self.last_log_id)?,
+            last_log_id: encode_optional(&self.last_log_id)?,
             leadership_transfer: self.leadership_transfer_from.is_some(),
             ended_term: 0,
         })
     }
 
     fn from_proto(message: proto::VoteRequest) -> Result<Self, CodecError> {
-        let vote: Vote = required("a candidate's vote", message.vote)?;
+        let vote: Vote = decode_required("a candidate's vote", message.vote)?;
         // Refuse a committed vote from a candidate. Storing it would record the candidate as the leader without an
         // election.
         if vote.committed {
-            return Err(CodecError::VoteKind { what: "a candidate", found: vote });
+            return Err(CodecError::WrongVoteKind { what: "a candidate", found: vote });
         }
-        Ok(Self::new(vote, optional(message.last_log_id)?))
+        Ok(Self::new(vote, decode_optional(message.last_log_id)?))
     }
 }
 
-impl Wire for VoteResponse<TypeConfig> {
+impl ProtoConvertible for VoteResponse<TypeConfig> {
     type Message = proto::VoteResponse;
 
     fn to_proto(&self) -> Result<proto::VoteResponse, CodecError> {
         Ok(proto::VoteResponse {
             vote: Some(self.vote.to_proto()?),
             granted: self.vote_granted,
-            last_log_id: optional_to(&self.last_log_id)?,
+            last_log_id: encode_optional(&self.last_log_id)?,
             ..Default::default()
         })
     }
 
     fn from_proto(message: proto::VoteResponse) -> Result<Self, CodecError> {
         Ok(Self {
-            vote: required("a voter's vote", message.vote)?,
+            vote: decode_required("a voter's vote", message.vote)?,
             vote_granted: message.granted,
-            last_log_id: optional(message.last_log_id)?,
+            last_log_id: decode_optional(message.last_log_id)?,
         })
     }
 }
@@ -440,7 +446,7 @@ impl Wire for VoteResponse<TypeConfig> {
 /// Returns an upper bound on the number of values in `json`. Every value except the first follows a comma, an opening
 /// bracket or an opening brace. The values are counted without parsing, because parsing can expand three bytes of JSON
 /// into sixty bytes of memory.
-fn values(json: &[u8]) -> usize {
+fn count_json_values(json: &[u8]) -> usize {
     let (mut count, mut in_text, mut escaped) = (1, false, false);
     for byte in json {
         match byte {
@@ -454,25 +460,25 @@ fn values(json: &[u8]) -> usize {
     count
 }
 
-fn command_values(entry: &proto::Entry) -> usize {
+fn count_command_values(entry: &proto::Entry) -> usize {
     match &entry.payload {
-        Some(proto::entry::Payload::Command(json)) => values(json),
+        Some(proto::entry::Payload::Command(json)) => count_json_values(json),
         Some(proto::entry::Payload::Blank(_) | proto::entry::Payload::Membership(_)) | None => 0,
     }
 }
 
 /// Checks the lengths of the ledger's lists. A ledger built by applying log entries never exceeds these limits.
-fn kept(ledger: &Ledger) -> Result<(), CodecError> {
-    at_most("past moves", ledger.moves.len(), MOVES_KEPT)?;
-    at_most("removed members", ledger.removed.len(), REMOVED_KEPT)?;
-    at_most("members", ledger.members.len(), MAX_NODES)?;
+fn check_ledger_limits(ledger: &Ledger) -> Result<(), CodecError> {
+    check_count("past moves", ledger.moves.len(), MOVES_KEPT)?;
+    check_count("removed members", ledger.removed.len(), REMOVED_KEPT)?;
+    check_count("members", ledger.members.len(), MAX_NODES)?;
     let ids = ledger.moves.iter().map(|m| m.request_ids.len()).max().unwrap_or_default();
-    at_most("request ids", ids, REQUEST_IDS_KEPT)
+    check_count("request ids", ids, REQUEST_IDS_KEPT)
 }
 
 /// A whole snapshot, as a leader sends it and as the store keeps it.
 #[derive(Clone, PartialEq, Debug)]
-pub struct SnapshotPush {
+pub struct SnapshotMessage {
     /// The vote of the leader that sent the snapshot, or `None` for a snapshot in the local store.
     pub vote: Option<Vote>,
     pub meta: SnapshotMeta,
@@ -480,56 +486,56 @@ pub struct SnapshotPush {
     pub data: Vec<u8>,
 }
 
-impl SnapshotPush {
+impl SnapshotMessage {
     /// Decodes a snapshot received from a leader. Returns the leader's vote and the snapshot.
     pub fn from_leader(message: proto::SnapshotRequest) -> Result<(Vote, Self), CodecError> {
         // Apply this limit only to snapshots received from a leader. The local store must be able to read back any
         // ledger that it has saved.
-        at_most("a ledger's values", values(&message.data), MAX_LEDGER_VALUES)?;
+        check_count("a ledger's values", count_json_values(&message.data), MAX_LEDGER_VALUES)?;
         let push = Self::from_proto(message)?;
         let vote = push.vote.ok_or(CodecError::Missing("a snapshot's vote"))?;
-        Ok((leaders("a snapshot", vote)?, push))
+        Ok((require_committed_vote("a snapshot", vote)?, push))
     }
 }
 
-impl Wire for SnapshotPush {
+impl ProtoConvertible for SnapshotMessage {
     type Message = proto::SnapshotRequest;
 
     fn to_proto(&self) -> Result<proto::SnapshotRequest, CodecError> {
-        short("a snapshot", self.data.len(), MAX_SNAPSHOT_BYTES)?;
+        check_size("a snapshot", self.data.len(), MAX_SNAPSHOT_BYTES)?;
         let last = &self.meta.last_membership;
         Ok(proto::SnapshotRequest {
             envelope: None,
-            vote: optional_to(&self.vote)?,
-            last_log_id: optional_to(&self.meta.last_log_id)?,
-            membership_log_id: optional_to(last.log_id())?,
+            vote: encode_optional(&self.vote)?,
+            last_log_id: encode_optional(&self.meta.last_log_id)?,
+            membership_log_id: encode_optional(last.log_id())?,
             membership: Some(last.membership().to_proto()?),
             data: self.data.clone(),
         })
     }
 
     fn from_proto(message: proto::SnapshotRequest) -> Result<Self, CodecError> {
-        short("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
+        check_size("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
         // Validate the ledger now, because a parse error during the snapshot's installation would terminate this
         // process.
         let ledger: Ledger = serde_json::from_slice(&message.data).map_err(CodecError::Ledger)?;
-        kept(&ledger)?;
-        let last_log_id: Option<LogId> = optional(message.last_log_id)?;
-        let place: Option<LogId> = optional(message.membership_log_id)?;
-        let membership: Membership = required("a snapshot's membership", message.membership)?;
+        check_ledger_limits(&ledger)?;
+        let last_log_id: Option<LogId> = decode_optional(message.last_log_id)?;
+        let place: Option<LogId> = decode_optional(message.membership_log_id)?;
+        let membership: Membership = decode_required("a snapshot's membership", message.membership)?;
         if place.is_some() == membership.get_joint_config().is_empty() || place > last_log_id {
-            return Err(CodecError::MembershipPlace);
+            return Err(CodecError::MembershipLogIdMismatch);
         }
         let last_membership = StoredMembership::new(place, membership);
         Ok(Self {
-            vote: optional(message.vote)?,
+            vote: decode_optional(message.vote)?,
             meta: SnapshotMeta { last_log_id, last_membership },
             data: message.data,
         })
     }
 }
 
-impl Wire for SnapshotResponse<TypeConfig> {
+impl ProtoConvertible for SnapshotResponse<TypeConfig> {
     type Message = proto::SnapshotResponse;
 
     fn to_proto(&self) -> Result<proto::SnapshotResponse, CodecError> {
@@ -537,11 +543,11 @@ impl Wire for SnapshotResponse<TypeConfig> {
     }
 
     fn from_proto(message: proto::SnapshotResponse) -> Result<Self, CodecError> {
-        Ok(Self::new(required("a receiver's vote", message.vote)?))
+        Ok(Self::new(decode_required("a receiver's vote", message.vote)?))
     }
 }
 
-impl Wire for TransferLeaderRequest<TypeConfig> {
+impl ProtoConvertible for TransferLeaderRequest<TypeConfig> {
     type Message = proto::TransferRequest;
 
     fn to_proto(&self) -> Result<proto::TransferRequest, CodecError> {
@@ -550,24 +556,25 @@ impl Wire for TransferLeaderRequest<TypeConfig> {
             from_leader: Some(self.from_leader().to_proto()?),
             to: *self.to_node_id(),
             target_sync_ms: 0,
-            last_log_id: self.last_log_id().map(Wire::to_proto).transpose()?,
+            last_log_id: self.last_log_id().map(ProtoConvertible::to_proto).transpose()?,
         })
     }
 
     fn from_proto(message: proto::TransferRequest) -> Result<Self, CodecError> {
-        let from = leaders("a transfer", required("a transfer's vote", message.from_leader)?)?;
-        Ok(Self::new(from, message.to, optional(message.last_log_id)?))
+        let from =
+            require_committed_vote("a transfer", decode_required("a transfer's vote", message.from_leader)?)?;
+        Ok(Self::new(from, message.to, decode_optional(message.last_log_id)?))
     }
 }
 
 /// The target's response to a leadership transfer: it either starts to take over, or refuses with a reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TransferAnswer {
+pub enum TransferAcceptance {
     Accepted,
     Refused(String),
 }
 
-impl From<TransferLeaderResponse<TypeConfig>> for TransferAnswer {
+impl From<TransferLeaderResponse<TypeConfig>> for TransferAcceptance {
     fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
         match response {
             Ok(()) => Self::Accepted,
@@ -576,7 +583,7 @@ impl From<TransferLeaderResponse<TypeConfig>> for TransferAnswer {
     }
 }
 
-impl Wire for TransferAnswer {
+impl ProtoConvertible for TransferAcceptance {
     type Message = proto::TransferResponse;
 
     fn to_proto(&self) -> Result<proto::TransferResponse, CodecError> {
@@ -589,7 +596,7 @@ impl Wire for TransferAnswer {
 
     fn from_proto(message: proto::TransferResponse) -> Result<Self, CodecError> {
         // The reason is a one-line message for humans, so this limit is ample.
-        short("a reason", message.refused.len(), 4096)?;
+        check_size("a reason", message.refused.len(), 4096)?;
         if message.refused.is_empty() {
             return Ok(Self::Accepted);
         }

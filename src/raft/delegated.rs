@@ -1,22 +1,22 @@
 //! Requests that one member sends to another, either on an operator's behalf or on its own.
 
-use super::Verb;
-use vipd_transport::tls::Principal;
+use super::DelegatedCommand;
+use vipd_transport::tls::CallerPrincipal;
 
 /// A request that another member delegated.
 #[derive(Clone, Debug)]
-pub struct Delegated {
-    pub verb: Verb,
+pub struct DelegatedRequest {
+    pub command: DelegatedCommand,
     /// The delegating member, as identified by its certificate.
-    pub by: Principal,
+    pub sender: CallerPrincipal,
     /// The operator's identity, as reported by the delegating member.
-    pub who: Who,
+    pub operator: OperatorIdentity,
 }
 
 /// The operator for whom a request is delegated. Both fields are empty if the member sends the request on its own
 /// behalf.
 #[derive(Clone, Default, Debug)]
-pub struct Who {
+pub struct OperatorIdentity {
     pub name: String,
     /// The operator's role, as returned by `tls::Role::label`.
     pub role: String,
@@ -24,15 +24,15 @@ pub struct Who {
 
 /// Why a delegated request has no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Unanswered {
+pub enum DelegationError {
     /// No other member has received the request, so nothing was done.
     NotSent,
     /// The request was sent to the named member, which did not answer but may have carried it out.
-    Unknown(String),
+    OutcomeUnknown(String),
 }
 
-impl From<&Principal> for Who {
-    fn from(principal: &Principal) -> Self {
+impl From<&CallerPrincipal> for OperatorIdentity {
+    fn from(principal: &CallerPrincipal) -> Self {
         let role = principal.role().map_or_default(|role| role.into_str());
         Self { name: principal.to_string(), role: role.to_owned() }
     }

@@ -18,37 +18,37 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 
-use super::Shared;
+use super::SharedRaftState;
 use super::types::{LogId, Raft, Vote};
-use crate::store::{Applied, DurableState, StoreError};
-use vipd_api::problem::Names;
+use crate::store::{AppliedLedger, DurableState, StoreError};
+use vipd_api::problem::NameList;
 use vipd_api::proto;
 use vipd_engine::ledger::Ledger;
 use vipd_model::Incarnation;
 use vipd_model::mutant::{self, Mutant};
-use vipd_runtime::lasting_fault::LastingFault;
+use vipd_runtime::lasting_fault::FaultLogLimiter;
 use vipd_runtime::{self as runtime, clock};
 
 /// A report does not wait longer for a Raft task that is busy with the disk.
-const STATE_TIMEOUT: Duration = Duration::from_millis(5);
+const RAFT_STATE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// Raise this whenever the same log would lead to another [`checksum`]. Otherwise every follower would drop its log in an upgrade.
 const CHECKSUM_VERSION: u32 = 0;
 
 /// How far this member is with the rebuilding of its ledger.
-pub(super) struct Rebuild(Mutex<Progress>);
+pub(super) struct LedgerRebuild(Mutex<LedgerRebuildState>);
 
-struct Progress {
+struct LedgerRebuildState {
     /// This process has started without the log, and its ledger has not matched the leader's yet.
     is_unconfirmed: bool,
     failure: Option<String>,
-    log_limit: LastingFault,
+    log_limit: FaultLogLimiter,
 }
 
-impl Rebuild {
+impl LedgerRebuild {
     pub(super) fn new(has_dropped_log: bool) -> Self {
-        let log_limit = LastingFault::default();
-        Self(Mutex::new(Progress { is_unconfirmed: has_dropped_log, failure: None, log_limit }))
+        let log_limit = FaultLogLimiter::default();
+        Self(Mutex::new(LedgerRebuildState { is_unconfirmed: has_dropped_log, failure: None, log_limit }))
     }
 
     fn is_unconfirmed(&self) -> bool {
@@ -76,20 +76,20 @@ impl Rebuild {
     }
 }
 
-struct Dropped {
+struct DropLogOutcome {
     /// Why the ledger could not be set aside. A full disk must not prevent the rebuild.
     ledger_error: Option<io::Error>,
 }
 
 /// Sets `ledger` aside, and only then marks the log as dropped. In the other order, a crash in between would lose the ledger.
-fn drop_log(store: &dyn DurableState, ledger: Option<&Ledger>) -> Result<Dropped, StoreError> {
+fn drop_log(store: &dyn DurableState, ledger: Option<&Ledger>) -> Result<DropLogOutcome, StoreError> {
     let ledger_error = ledger.and_then(|ledger| store.set_ledger_aside(ledger).err());
     store.drop_log()?;
-    Ok(Dropped { ledger_error })
+    Ok(DropLogOutcome { ledger_error })
 }
 
 /// Describes how the orders and the members differ. An operator may have changed either ledger since the histories have split.
-fn differences(dropped: &Ledger, now: &Ledger) -> Vec<String> {
+fn describe_differences(dropped: &Ledger, now: &Ledger) -> Vec<String> {
     let orders = |ledger: &Ledger, other: &Ledger| {
         let added = ledger.members.difference(&other.members).filter(|name| !other.removed.contains(name));
         let removed = ledger.removed.iter().filter(|name| other.members.contains(*name));
@@ -109,7 +109,7 @@ fn differences(dropped: &Ledger, now: &Ledger) -> Vec<String> {
 }
 
 /// Returns true if a log that has the entry `theirs` cannot have the entry that was `applied`.
-fn contradicts(theirs: LogId, applied: &Applied) -> bool {
+fn contradicts(theirs: LogId, applied: &AppliedLedger) -> bool {
     let by_index = theirs.index.cmp(&applied.index);
     let by_term = theirs.leader_id.term.cmp(&applied.term);
     // Terms never fall along a log.
@@ -117,7 +117,7 @@ fn contradicts(theirs: LogId, applied: &Applied) -> bool {
 }
 
 /// The checksum covers only what every release stores alike.
-fn checksum(Applied { ledger, .. }: &Applied) -> u32 {
+fn checksum(AppliedLedger { ledger, .. }: &AppliedLedger) -> u32 {
     let claim = ledger.claim.as_ref().map(|claim| (claim.epoch, claim.at));
     let moves: Vec<_> = ledger.moves.iter().map(|moved| (moved.epoch, moved.at)).collect();
     let assignees: Vec<_> = ledger.assignment.assignees.values().collect();
@@ -128,37 +128,45 @@ fn checksum(Applied { ledger, .. }: &Applied) -> u32 {
 
 /// What a follower knew before it sent a report to its leader.
 #[derive(Clone, Copy)]
-pub(super) struct Before {
+pub(super) struct FollowerLogPosition {
     term: u64,
     applied_index: u64,
 }
 
 #[derive(PartialEq, Eq, Debug)]
-enum Comparison {
+enum LedgerComparison {
     Same,
     Different,
     /// The two have not applied the same number of entries, or the answer is of another term.
     Unknown,
 }
 
-fn compare(before: Before, own: &Applied, leader: &proto::LeadersState) -> Comparison {
+fn compare(
+    before: FollowerLogPosition,
+    own: &AppliedLedger,
+    leader: &proto::LeadersState,
+) -> LedgerComparison {
     if leader.term != before.term {
-        return Comparison::Unknown;
+        return LedgerComparison::Unknown;
     }
     // A leader has every entry that was committed before it answered.
     if leader.last_log_index < before.applied_index {
-        return Comparison::Different;
+        return LedgerComparison::Different;
     }
     let Some(theirs) = leader.applied.filter(|theirs| theirs.index == own.index) else {
-        return Comparison::Unknown;
+        return LedgerComparison::Unknown;
     };
     let has_other_content = leader.checksum_version == CHECKSUM_VERSION && leader.checksum != checksum(own);
-    if theirs.term != own.term || has_other_content { Comparison::Different } else { Comparison::Same }
+    if theirs.term != own.term || has_other_content {
+        LedgerComparison::Different
+    } else {
+        LedgerComparison::Same
+    }
 }
 
-impl Shared {
+impl SharedRaftState {
     /// Checks the ids in a message from the leader of `vote`. Returns false if Raft must not see the message.
-    pub(super) async fn agrees_with_log(&self, raft: &Raft, vote: &Vote, ids: &[LogId]) -> bool {
+    pub(super) async fn check_log_agreement(&self, raft: &Raft, vote: &Vote, ids: &[LogId]) -> bool {
         let applied = self.applied.borrow().clone();
         let own = raft.server_metrics().borrow_watched().vote;
         let is_rival =
@@ -181,17 +189,17 @@ impl Shared {
     fn has_working_leader(&self) -> bool {
         let now = clock::now();
         self.gate.current().is_some_and(|permit| now < permit.deadline())
-            || now.since(self.contacts.last_heard()) < Duration::from_millis(self.lease_ms)
+            || now.since(self.contact_times.last_append_at()) < Duration::from_millis(self.lease_ms)
     }
 
     /// Returns `None` unless this member is the leader.
-    pub(super) async fn leaders_state(&self) -> Option<proto::LeadersState> {
+    pub(super) async fn read_leader_state(&self) -> Option<proto::LeadersState> {
         let raft = self.raft.get().filter(|raft| raft.is_leader())?;
         // The metrics may lag behind the log, and a follower would then drop a sound one.
         let read = raft.with_raft_state(|state| (state.vote_ref().leader_id, state.log_ids.last().copied()));
-        let (leader, last) = runtime::timeout(STATE_TIMEOUT, read).await.ok()?.ok()?;
+        let (leader, last) = runtime::timeout(RAFT_STATE_TIMEOUT, read).await.ok()?.ok()?;
         let applied = self.applied.borrow();
-        (leader.voted_for == self.me.0).then_some(proto::LeadersState {
+        (leader.voted_for == self.incarnation.0).then_some(proto::LeadersState {
             term: leader.term,
             last_log_index: last?.index,
             applied: Some(proto::LogId { term: applied.term, index: applied.index }),
@@ -201,38 +209,38 @@ impl Shared {
     }
 
     /// Returns `None` unless this member follows `other`.
-    pub(super) fn before_report_to(&self, other: Incarnation) -> Option<Before> {
+    pub(super) fn position_if_following(&self, other: Incarnation) -> Option<FollowerLogPosition> {
         let applied_index = self.applied.borrow().index;
         let term = self.raft.get()?.server_metrics().borrow_watched().vote.leader_id.term;
-        (self.leader() == Some(other)).then_some(Before { term, applied_index })
+        (self.leader() == Some(other)).then_some(FollowerLogPosition { term, applied_index })
     }
 
-    pub(super) fn compare_with_leader(&self, before: Before, leader: &proto::LeadersState) {
+    pub(super) fn compare_with_leader(&self, before: FollowerLogPosition, leader: &proto::LeadersState) {
         if mutant::on(Mutant::Diverged) {
             return;
         }
         let own = self.applied.borrow().clone();
         match compare(before, &own, leader) {
-            Comparison::Same if self.rebuild.confirm() => self.log_lost_orders(&own.ledger),
-            Comparison::Same | Comparison::Unknown => {}
+            LedgerComparison::Same if self.rebuild.confirm() => self.log_lost_orders(&own.ledger),
+            LedgerComparison::Same | LedgerComparison::Unknown => {}
             // Another rebuild would change nothing.
-            Comparison::Different if self.rebuild.is_unconfirmed() => {
+            LedgerComparison::Different if self.rebuild.is_unconfirmed() => {
                 self.rebuild.fail("the owner's log leads to another ledger here".to_owned());
             }
-            Comparison::Different => self.rebuild_ledger(&own),
+            LedgerComparison::Different => self.rebuild_ledger(&own),
         }
     }
 
-    fn rebuild_ledger(&self, Applied { ledger, index, .. }: &Applied) {
-        if self.copies.is_reverted() {
+    fn rebuild_ledger(&self, AppliedLedger { ledger, index, .. }: &AppliedLedger) {
+        if self.rollback_detector.is_rolled_back() {
             return;
         }
         // Log the orders first. After a crash, the member may no longer know that the last of them was committed.
         if self.rebuild.failure().is_none() {
             tracing::error!(
                 index,
-                members = %Names::of(&ledger.members),
-                drained = %Names::of(&ledger.drained),
+                members = %NameList::of(&ledger.members),
+                drained = %NameList::of(&ledger.drained),
                 paused = ledger.paused.is_some(),
                 "this member has applied log entries that the owner does not have, as happens after a majority has started from \
                  backups. It drops its log, and rebuilds its ledger from the owner's"
@@ -250,13 +258,13 @@ impl Shared {
         if let Some(error) = dropped.ledger_error {
             tracing::warn!(%error, "the ledger cannot be set aside, so compare the line above with vipctl status");
         }
-        self.copies.restart();
+        self.rollback_detector.abandon_and_restart();
     }
 
     fn log_lost_orders(&self, now: &Ledger) {
         let Some(dropped) = self.store.dropped_ledger() else { return };
         tracing::info!("the ledger is rebuilt; dropped-ledger.json in the data directory has the former one");
-        for difference in differences(&dropped, now) {
+        for difference in describe_differences(&dropped, now) {
             tracing::warn!("the owner's ledger {difference}");
         }
     }
@@ -270,19 +278,19 @@ mod tests {
 
     #[test]
     fn a_leader_with_a_shorter_log_or_another_ledger_differs() {
-        let own = Applied { index: 10, term: 4, ..Applied::default() };
+        let own = AppliedLedger { index: 10, term: 4, ..AppliedLedger::default() };
         let compared = |term, last_log_index, index, checksum, checksum_version| {
             let applied = Some(proto::LogId { term: 4, index });
             let leader = proto::LeadersState { term, last_log_index, applied, checksum, checksum_version };
-            compare(Before { term: 4, applied_index: 10 }, &own, &leader)
+            compare(FollowerLogPosition { term: 4, applied_index: 10 }, &own, &leader)
         };
         let (same, ours) = (checksum(&own), CHECKSUM_VERSION);
-        assert_eq!(compared(4, 10, 10, same, ours), Comparison::Same);
-        assert_eq!(compared(4, 10, 10, !same, ours + 1), Comparison::Same);
-        assert_eq!(compared(4, 12, 9, !same, ours), Comparison::Unknown);
-        assert_eq!(compared(3, 6, 6, !same, ours), Comparison::Unknown);
-        assert_eq!(compared(4, 10, 10, !same, ours), Comparison::Different);
-        assert_eq!(compared(4, 6, 6, same, ours), Comparison::Different);
+        assert_eq!(compared(4, 10, 10, same, ours), LedgerComparison::Same);
+        assert_eq!(compared(4, 10, 10, !same, ours + 1), LedgerComparison::Same);
+        assert_eq!(compared(4, 12, 9, !same, ours), LedgerComparison::Unknown);
+        assert_eq!(compared(3, 6, 6, !same, ours), LedgerComparison::Unknown);
+        assert_eq!(compared(4, 10, 10, !same, ours), LedgerComparison::Different);
+        assert_eq!(compared(4, 6, 6, same, ours), LedgerComparison::Different);
     }
 
     fn ledger_of(entries: impl IntoIterator<Item = Value>) -> Ledger {
@@ -300,7 +308,7 @@ mod tests {
     /// If this fails, raise `CHECKSUM_VERSION`. The log has more moves than the ledger keeps.
     #[test]
     fn the_checksum_of_a_log_is_pinned() {
-        let phases = serde_json::to_value(vipd_engine::ledger::Phases::default()).unwrap();
+        let phases = serde_json::to_value(vipd_engine::ledger::MovePhases::default()).unwrap();
         let moves = (1..=300_u64).flat_map(|term| {
             let (member, epoch) = (["a", "b", "c"][term as usize % 3], 2 * term - 1);
             [
@@ -314,7 +322,7 @@ mod tests {
         assert!(
             (2..300).contains(&ledger.moves.len()) && ledger.paused.is_some() && !ledger.drained.is_empty()
         );
-        let applied = Applied { ledger: ledger.into(), ..Applied::default() };
+        let applied = AppliedLedger { ledger: ledger.into(), ..AppliedLedger::default() };
         assert_eq!((CHECKSUM_VERSION, checksum(&applied)), (0, 2_636_462_732));
     }
 
@@ -323,8 +331,8 @@ mod tests {
     fn the_ledger_is_on_disk_before_the_log_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let [cluster, member] = ["edge", "az-a"].map(|name| name.parse().unwrap());
-        let store =
-            crate::store::Store::open(dir.path(), &cluster, &member, std::sync::Arc::new(|_| ())).unwrap();
+        let store = crate::store::RaftStore::open(dir.path(), &cluster, &member, std::sync::Arc::new(|_| ()))
+            .unwrap();
         let ledger = ledger_of([json!({"type": "pause", "at": 7})]);
         let [marker, file] = ["diverged", "dropped-ledger.json"].map(|name| dir.path().join(name));
         std::fs::create_dir(&marker).unwrap();
@@ -344,7 +352,7 @@ mod tests {
         let dropped = ledger_of([json!({"type": "drain", "member": "b"}), json!({"type": "pause", "at": 7})]);
         let dropped =
             Ledger { members: names(&["a", "b", "d"]), removed: ["c".parse().unwrap()].into(), ..dropped };
-        let found = differences(&dropped, &now);
+        let found = describe_differences(&dropped, &now);
         let beginnings = Vec::from_iter(found.iter().filter_map(|line| line.split([':', ',']).next()));
         let expected = [
             "lacks the addition of d",
@@ -354,12 +362,12 @@ mod tests {
             "has the drain of a",
         ];
         assert_eq!(beginnings, expected);
-        assert!(differences(&now, &now).is_empty());
+        assert!(describe_differences(&now, &now).is_empty());
     }
 
     #[test]
     fn only_an_impossible_id_contradicts() {
-        let applied = Applied { index: 10, term: 4, ..Applied::default() };
+        let applied = AppliedLedger { index: 10, term: 4, ..AppliedLedger::default() };
         let contradict =
             |index| [3, 4, 5].map(|term| contradicts(LogId::new_term_index(term, index), &applied));
         assert_eq!(contradict(9), [false, false, true]);

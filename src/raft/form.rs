@@ -12,40 +12,40 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
-use super::links::CallError;
+use super::SharedRaftState;
+use super::links::PeerCallError;
 use super::store::StoreError;
-use super::types::Node;
+use super::types::MembershipNode;
 use vipd_api::proto;
-use vipd_config::Member;
-use vipd_model::{GroupId, Incarnation, Name, truncate};
+use vipd_config::MemberDescription;
+use vipd_model::{ClusterId, Incarnation, Name, truncate};
 use vipd_runtime as runtime;
 use vipd_runtime::fault;
 
 /// The interval at which the other members are polled while this member has no cluster.
-const ASK_INTERVAL: Duration = Duration::from_millis(200);
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
 const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Recovery advice for a directory that was emptied while the cluster was being founded. The advice must not lead an
 /// operator to wipe a running cluster.
-const START_OVER: &str = "if that does not end, run vipctl status on every member: where a cluster runs, empty only the data_dir of \
+const START_OVER_ADVICE: &str = "if that does not end, run vipctl status on every member: where a cluster runs, empty only the data_dir of \
                           members outside it; if none runs, stop every member, empty every data_dir and start them again";
 
 /// The reasons for which this member may refuse a founder's `Form` request.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FormError {
+pub(crate) enum ClusterFormationError {
     #[error("the request is for another cluster, member or data directory")]
-    NotMe,
+    WrongRecipient,
     #[error(
         "the member lists differ: here [{mine}], there [{theirs}]; make [[members]] the same in every file"
     )]
     ListsDiffer { mine: String, theirs: String },
     #[error("{0} is not the first of the list: only that one founds the cluster")]
-    NotFirst(String),
+    NotFounder(String),
     #[error("this member belongs to another cluster already")]
-    OtherGroup,
+    OtherCluster,
     #[error("the message cannot be read")]
-    Garbled,
+    Malformed,
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -53,90 +53,99 @@ pub(crate) enum FormError {
 /// The record that the founder stores before it founds a cluster. If the founder crashes before writing the first log
 /// entry, it uses this record to resume founding the same cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Founding {
-    group: GroupId,
+pub(super) struct FoundingRecord {
+    group: ClusterId,
     members: BTreeMap<Incarnation, Name>,
 }
 
 /// Formats the member list for comparison with another member's list: names and addresses, in configuration file order.
-pub(super) fn list(members: &[Member]) -> Vec<String> {
+pub(super) fn format_member_list(members: &[MemberDescription]) -> Vec<String> {
     members.iter().map(|m| format!("{}={}", m.name, m.peer)).collect()
 }
 
-impl Shared {
+impl SharedRaftState {
     /// Handles the founder's `Form` request. The cluster's id is durable before this returns.
-    pub(super) async fn form(&self, request: &proto::FormRequest) -> Result<(), FormError> {
+    pub(super) async fn handle_form_request(
+        &self,
+        request: &proto::FormRequest,
+    ) -> Result<(), ClusterFormationError> {
         let for_me = request.cluster == self.cluster.as_str()
             && request.to == self.name.as_str()
-            && Incarnation(request.to_incarnation) == self.me;
+            && Incarnation(request.to_incarnation) == self.incarnation;
         if !for_me {
-            return Err(FormError::NotMe);
+            return Err(ClusterFormationError::WrongRecipient);
         }
-        let mine = list(&self.members);
+        let mine = format_member_list(&self.configured_members);
         if mine != request.members {
-            return Err(FormError::ListsDiffer { mine: mine.join(", "), theirs: request.members.join(", ") });
+            return Err(ClusterFormationError::ListsDiffer {
+                mine: mine.join(", "),
+                theirs: request.members.join(", "),
+            });
         }
-        if self.members.first().is_none_or(|m| m.name.as_str() != request.from) {
-            return Err(FormError::NotFirst(request.from.clone()));
+        if self.configured_members.first().is_none_or(|m| m.name.as_str() != request.from) {
+            return Err(ClusterFormationError::NotFounder(request.from.clone()));
         }
-        let group = GroupId::from_bytes(&request.group).ok_or(FormError::Garbled)?;
+        let group = ClusterId::from_bytes(&request.group).ok_or(ClusterFormationError::Malformed)?;
         match self.store.group() {
             Some(known) if known == group => Ok(()),
-            Some(_) => Err(FormError::OtherGroup),
+            Some(_) => Err(ClusterFormationError::OtherCluster),
             None => Ok(self.store.set_group(group).await?),
         }
     }
 }
 
 /// The result of the search for a cluster.
-pub(super) enum Found {
+pub(super) enum ClusterDiscoveryOutcome {
     /// This member founds the cluster, and initializes Raft with these nodes.
-    Founder(BTreeMap<u64, Node>),
+    Founder(BTreeMap<u64, MembershipNode>),
     /// There is a cluster. This member belongs to it, or will ask to join.
     Member,
 }
 
 /// Waits until this member has discovered or founded a cluster. If the store has a founding record but the log is empty,
 /// this member crashed while founding the cluster. It then founds the same cluster again.
-pub(super) async fn find_cluster(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
+pub(super) async fn find_cluster(
+    shared: &SharedRaftState,
+    log_is_empty: bool,
+) -> Result<ClusterDiscoveryOutcome, StoreError> {
     if log_is_empty && let Some(founding) = read_founding(shared) {
-        return found(shared, founding).await;
+        return found_cluster(shared, founding).await;
     }
     while shared.store.group().is_none() {
-        match ask_all(shared).await {
-            Search::Cluster(group) => {
-                tracing::info!(group = %abridged(group), "a cluster answers: this member asks to join");
+        match poll_members(shared).await {
+            DiscoveryRoundResult::ClusterExists(group) => {
+                tracing::info!(group = %abbreviate_cluster_id(group), "a cluster answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
-            Search::AllEmpty(members) if shared.is_first() => {
-                let founding = Founding { group: GroupId(random_u128()), members };
+            DiscoveryRoundResult::AllEmpty(members) if shared.is_founder() => {
+                let founding = FoundingRecord { group: ClusterId(random_u128()), members };
                 shared.store.set_forming(&serde_json::to_vec(&founding).unwrap_or_default()).await?;
-                return found(shared, founding).await;
+                return found_cluster(shared, founding).await;
             }
-            Search::AllEmpty(_) => log_once(
+            DiscoveryRoundResult::AllEmpty(_) => log_wait_reason(
                 shared,
                 "every member answers: waiting for the first of the list to found the cluster",
             ),
-            Search::Wait(why) => log_once(shared, &why),
+            DiscoveryRoundResult::Wait(why) => log_wait_reason(shared, &why),
         }
-        runtime::sleep(ASK_INTERVAL).await;
+        runtime::sleep(DISCOVERY_INTERVAL).await;
     }
-    Ok(Found::Member)
+    Ok(ClusterDiscoveryOutcome::Member)
 }
 
 /// The journal gets only the start of a cluster's id, because the id is also a key.
-fn abridged(group: GroupId) -> String {
+fn abbreviate_cluster_id(group: ClusterId) -> String {
     format!("{group}").chars().take(8).collect()
 }
 
 /// Logs `words` as the reason why there is no cluster yet, unless the reason is unchanged.
-fn log_once(shared: &Shared, words: &str) {
-    if runtime::send_if_changed(&shared.waits, words.to_owned()) {
+fn log_wait_reason(shared: &SharedRaftState, words: &str) {
+    if runtime::send_if_changed(&shared.wait_reason, words.to_owned()) {
         tracing::warn!("no cluster yet: {words}");
     }
 }
 
-fn read_founding(shared: &Shared) -> Option<Founding> {
+fn read_founding(shared: &SharedRaftState) -> Option<FoundingRecord> {
     let bytes = shared.store.forming()?;
     serde_json::from_slice(&bytes).ok()
 }
@@ -145,27 +154,27 @@ fn random_u128() -> u128 {
     u128::from(runtime::random_u64()) << 64 | u128::from(runtime::random_u64())
 }
 
-enum Search {
-    Cluster(GroupId),
+enum DiscoveryRoundResult {
+    ClusterExists(ClusterId),
     AllEmpty(BTreeMap<Incarnation, Name>),
     Wait(String),
 }
 
-async fn ask_all(shared: &Shared) -> Search {
-    let mut empty = BTreeMap::from([(shared.me, shared.name.clone())]);
+async fn poll_members(shared: &SharedRaftState) -> DiscoveryRoundResult {
+    let mut empty = BTreeMap::from([(shared.incarnation, shared.name.clone())]);
     let mut wait = Vec::new();
-    for member in shared.members.iter().filter(|m| m.name != shared.name) {
-        match hello(shared, member).await {
+    for member in shared.configured_members.iter().filter(|m| m.name != shared.name) {
+        match send_hello(shared, member).await {
             Err(error) => wait.push(format!("{} ({}) does not answer: {error}", member.name, member.peer)),
             Ok(answer) if answer.member != member.name.as_str() => {
                 wait.push(format!("{} is listed at {}, but {} answers there", member.name, member.peer, truncate(&answer.member)));
             }
-            Ok(answer) => match GroupId::from_bytes(&answer.group) {
-                Some(group) if answer.founded => return Search::Cluster(group),
-                Some(_) => wait.push(format!("{} knows a cluster, but has none of its log yet; {START_OVER}", member.name)),
-                None if answer.members != list(&shared.members) => wait.push(format!(
+            Ok(answer) => match ClusterId::from_bytes(&answer.group) {
+                Some(group) if answer.founded => return DiscoveryRoundResult::ClusterExists(group),
+                Some(_) => wait.push(format!("{} knows a cluster, but has none of its log yet; {START_OVER_ADVICE}", member.name)),
+                None if answer.members != format_member_list(&shared.configured_members) => wait.push(format!(
                     "the member lists differ: here [{}], {} has [{}]; make [[members]] the same in every file",
-                    list(&shared.members).join(", "),
+                    format_member_list(&shared.configured_members).join(", "),
                     member.name,
                     truncate(&answer.members.join(", "))
                 )),
@@ -175,39 +184,49 @@ async fn ask_all(shared: &Shared) -> Search {
             },
         }
     }
-    if wait.is_empty() { Search::AllEmpty(empty) } else { Search::Wait(wait.join("; ")) }
+    if wait.is_empty() {
+        DiscoveryRoundResult::AllEmpty(empty)
+    } else {
+        DiscoveryRoundResult::Wait(wait.join("; "))
+    }
 }
 
-pub(super) async fn hello(shared: &Shared, member: &Member) -> Result<proto::HelloResponse, CallError> {
+pub(super) async fn send_hello(
+    shared: &SharedRaftState,
+    member: &MemberDescription,
+) -> Result<proto::HelloResponse, PeerCallError> {
     let request = proto::HelloRequest {
         cluster: shared.cluster.to_string(),
         member: shared.name.to_string(),
-        incarnation: shared.me.0,
+        incarnation: shared.incarnation.0,
     };
     let (name, address) = (member.name.as_str(), &member.peer);
     shared
-        .links
+        .connections
         .call(name, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.hello(request).await })
         .await
 }
 
 /// Founds the cluster by asking every member to store the cluster id. Retries until all members have stored it.
-async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError> {
+async fn found_cluster(
+    shared: &SharedRaftState,
+    founding: FoundingRecord,
+) -> Result<ClusterDiscoveryOutcome, StoreError> {
     loop {
         let mut missing = Vec::new();
-        for (incarnation, name) in founding.members.iter().filter(|(id, _)| **id != shared.me) {
-            let Some(member) = shared.members.iter().find(|m| m.name == *name) else { continue };
+        for (incarnation, name) in founding.members.iter().filter(|(id, _)| **id != shared.incarnation) {
+            let Some(member) = shared.configured_members.iter().find(|m| m.name == *name) else { continue };
             let request = proto::FormRequest {
                 cluster: shared.cluster.to_string(),
                 group: founding.group.to_bytes(),
                 from: shared.name.to_string(),
                 to: name.to_string(),
                 to_incarnation: incarnation.0,
-                members: list(&shared.members),
+                members: format_member_list(&shared.configured_members),
             };
             let (to, address) = (name.as_str(), &member.peer);
             let call = shared
-                .links
+                .connections
                 .call(to, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.form(request).await });
             if let Err(error) = call.await {
                 missing.push(format!("{name}: {error}"));
@@ -216,16 +235,24 @@ async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError>
         if missing.is_empty() {
             break;
         }
-        log_once(shared, &format!("founding the cluster: {}; {START_OVER}", missing.join("; ")));
-        runtime::sleep(ASK_INTERVAL).await;
+        log_wait_reason(
+            shared,
+            &format!("founding the cluster: {}; {START_OVER_ADVICE}", missing.join("; ")),
+        );
+        runtime::sleep(DISCOVERY_INTERVAL).await;
     }
     fault!(wait "form.agreed");
     shared.store.set_group(founding.group).await?;
     fault!(wait "form.founded");
-    tracing::info!(group = %abridged(founding.group), members = founding.members.len(), "the cluster is founded");
+    tracing::info!(group = %abbreviate_cluster_id(founding.group), members = founding.members.len(), "the cluster is founded");
     let node = |name: &Name| {
-        let listed = shared.members.iter().find(|m| m.name == *name);
-        listed.map_or_else(|| Node { name: name.to_string(), ..Node::default() }, Node::from)
+        let listed = shared.configured_members.iter().find(|m| m.name == *name);
+        listed.map_or_else(
+            || MembershipNode { name: name.to_string(), ..MembershipNode::default() },
+            MembershipNode::from,
+        )
     };
-    Ok(Found::Founder(founding.members.iter().map(|(id, name)| (id.0, node(name))).collect()))
+    Ok(ClusterDiscoveryOutcome::Founder(
+        founding.members.iter().map(|(id, name)| (id.0, node(name))).collect(),
+    ))
 }

@@ -11,14 +11,14 @@ use openraft::raft::{
 };
 use prost::Message;
 
-use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire};
-use super::form::Founding;
-use super::reports::Reports;
+use super::codec::{AppendOutcome, ProtoConvertible, SnapshotMessage, TransferAcceptance};
+use super::form::FoundingRecord;
+use super::reports::ReportExchange;
 use super::types::TypeConfig;
 use vipd_api::proto;
 use vipd_api::unpack;
 use vipd_engine::ledger::Ledger;
-use vipd_model::{GroupId, Name};
+use vipd_model::{ClusterId, Name};
 
 /// The part of a peer's message that the rest of vipd has to understand.
 pub enum Said {
@@ -31,13 +31,13 @@ pub fn peer(data: &[u8]) -> Option<Said> {
     let (which, bytes) = data.split_first()?;
     match which % 18 {
         0 => drop(wire::<AppendEntriesRequest<TypeConfig>>(bytes)),
-        1 => drop(wire::<AppendAnswer>(bytes)),
+        1 => drop(wire::<AppendOutcome>(bytes)),
         2 => drop(wire::<VoteRequest<TypeConfig>>(bytes)),
         3 => drop(wire::<VoteResponse<TypeConfig>>(bytes)),
-        4 => drop(taken::<proto::SnapshotRequest>(bytes).map(SnapshotPush::from_leader)),
+        4 => drop(taken::<proto::SnapshotRequest>(bytes).map(SnapshotMessage::from_leader)),
         5 => drop(wire::<SnapshotResponse<TypeConfig>>(bytes)),
         6 => drop(wire::<TransferLeaderRequest<TypeConfig>>(bytes)),
-        7 => drop(wire::<TransferAnswer>(bytes)),
+        7 => drop(wire::<TransferAcceptance>(bytes)),
         8 => {
             let hello = taken::<proto::HelloRequest>(bytes)?;
             drop(hello.cluster.parse::<Name>());
@@ -50,7 +50,7 @@ pub fn peer(data: &[u8]) -> Option<Said> {
             let report = taken::<proto::ReportRequest>(bytes)?;
             group(&report.envelope?.group);
             let member = report.member?;
-            let reports = Reports::default();
+            let reports = ReportExchange::default();
             reports.exchange(member.clone()).ok()?;
             return Some(Said::Report(member));
         }
@@ -77,7 +77,7 @@ fn taken<M: Message + Default + 'static>(bytes: &[u8]) -> Option<M> {
 }
 
 fn group(bytes: &[u8]) {
-    if let Some(id) = GroupId::from_bytes(bytes) {
+    if let Some(id) = ClusterId::from_bytes(bytes) {
         assert_eq!(id.to_bytes(), bytes);
     }
 }
@@ -85,7 +85,7 @@ fn group(bytes: &[u8]) {
 /// A value that passes the codec can be sent on, and arrives unchanged.
 fn wire<T>(bytes: &[u8]) -> Option<T>
 where
-    T: Wire + Debug,
+    T: ProtoConvertible + Debug,
     T::Message: Message + Default + 'static,
 {
     let value = T::from_proto(taken(bytes)?).ok()?;
@@ -117,11 +117,11 @@ pub fn snapshot(data: &[u8]) -> Ledger {
     let push = match which % 3 {
         0 => {
             let message = proto::SnapshotRequest::decode(bytes).ok();
-            message.and_then(|m| SnapshotPush::from_leader(m).ok()).map(|(_, push)| push)
+            message.and_then(|m| SnapshotMessage::from_leader(m).ok()).map(|(_, push)| push)
         }
-        1 => wire::<SnapshotPush>(bytes),
+        1 => wire::<SnapshotMessage>(bytes),
         _ => {
-            drop(serde_json::from_slice::<Founding>(bytes));
+            drop(serde_json::from_slice::<FoundingRecord>(bytes));
             None
         }
     };

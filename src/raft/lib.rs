@@ -54,42 +54,44 @@ use openraft::{ServerState, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
-pub use clones::{Stray, StrayKind};
-pub use delegated::{Delegated, Unanswered, Who};
-pub use lifeline::{End, Held, Lifelines};
-pub use reports::{Heard, REPORT_MAX_BYTES, Reports, truncate_report};
+pub use clones::{StrayHost, StrayHostKind};
+pub use delegated::{DelegatedRequest, DelegationError, OperatorIdentity};
+pub use lifeline::{LifelineAcceptor, LifelineEnd, OpenLifeline};
+pub use reports::{REPORT_MAX_BYTES, ReceivedReports, ReportExchange, truncate_report};
 pub use serve::PeerService;
 
-use self::clones::Clones;
-use self::contacts::Contacts;
-use self::form::Found;
-use self::lifeline::Registry;
+use self::clones::CloneDetector;
+use self::contacts::RaftContactTimes;
+use self::form::ClusterDiscoveryOutcome;
+use self::lifeline::LifelineRegistry;
 #[cfg(vipd_sim)]
 pub use links::direct;
-pub use links::{CallError, Carrier, Dial, GrpcDialer, Renewal};
+pub use links::{ConnectionRenewalAges, GrpcChannel, GrpcDialer, PeerCallError, PeerDialer};
 
-use self::links::Links;
-pub use self::lost_data::DataLoss;
-use self::lost_data::LostData;
+use self::links::PeerConnectionPool;
+pub use self::lost_data::DataLossKind;
+use self::lost_data::DataLossTracker;
 use self::quarantine::Quarantine;
-use self::store::{Applied, DurableState, LedgerStateMachine, StoreError};
-use self::types::{Node, Raft, TypeConfig};
+use self::store::{AppliedLedger, DurableState, LedgerStateMachine, StoreError};
+use self::types::{MembershipNode, Raft, TypeConfig};
 use vipd_api::proto;
-use vipd_config::{Config, Member, Timing};
-use vipd_engine::decide::{Change, Event, Gate, Promise, RaftView, Refusal, Role, Voter};
-use vipd_engine::ledger::Command;
+use vipd_config::{Config, MemberDescription, RaftTiming};
+use vipd_engine::decide::{
+    Event, Gate, LocalVoter, MembershipChange, Promise, RaftRole, RaftView, RequestRefusal,
+};
+use vipd_engine::ledger::LedgerCommand;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Name, Term, Time, millis};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::log_limit::Refusals;
+use vipd_runtime::log_limit::RequestLogLimiter;
 
 /// The number of log entries between two snapshots. The ledger is small, and a move writes about five entries.
-const SNAPSHOT_EVERY: u64 = 500;
+const ENTRIES_PER_SNAPSHOT: u64 = 500;
 
 /// Why the cluster could not be started.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("Raft's settings: {0}")]
@@ -108,80 +110,81 @@ pub enum ProposeError {
 }
 
 /// Handles an operator's request that another member has delegated to this one.
-pub type DelegationHandler = Box<dyn Fn(Delegated) -> BoxFuture<'static, Answer> + Send + Sync>;
-pub type Verb = proto::forward_request::Verb;
-pub type Answer = proto::forward_response::Answer;
+pub type DelegationHandler =
+    Box<dyn Fn(DelegatedRequest) -> BoxFuture<'static, DelegatedResponse> + Send + Sync>;
+pub type DelegatedCommand = proto::forward_request::Verb;
+pub type DelegatedResponse = proto::forward_response::Answer;
 
-/// The state shared by the outgoing transport and the peer server. Each component, such as `Contacts` or `Clones`,
-/// keeps its fields private and changes them only through its own methods. The methods of `Shared` connect these
+/// The state shared by the outgoing transport and the peer server. Each component, such as `RaftContactTimes` or `CloneDetector`,
+/// keeps its fields private and changes them only through its own methods. The methods of `SharedRaftState` connect these
 /// components to openraft.
-pub struct Shared {
+pub struct SharedRaftState {
     cluster: Name,
     name: Name,
-    me: Incarnation,
+    incarnation: Incarnation,
     /// The members in the configuration file. This member contacts them while it has no Raft membership yet.
-    members: Vec<Member>,
+    configured_members: Vec<MemberDescription>,
     lease_ms: u64,
     round_trip_limit: Duration,
     store: Arc<dyn DurableState>,
     raft: OnceLock<Raft>,
-    links: Links,
+    connections: PeerConnectionPool,
     gate: Arc<Gate>,
     events: mpsc::Sender<Event>,
-    reports: Reports,
-    contacts: Contacts,
+    reports: ReportExchange,
+    contact_times: RaftContactTimes,
     /// This member's promise to the leader not to vote for another candidate.
     promise: Mutex<Promise>,
-    lifelines: Registry,
+    lifelines: LifelineRegistry,
     quarantine: Quarantine,
-    inclusion: removed::Inclusion,
-    applied: watch::Receiver<Applied>,
+    own_membership: removed::OwnMembershipStatus,
+    applied: watch::Receiver<AppliedLedger>,
     /// Wakes [`Consensus::watch`] when the `RaftView` changes for a reason outside openraft, such as news of this member's
     /// removal.
-    review: Notify,
-    copies: reverted::Copies,
-    rebuild: diverged::Rebuild,
-    lost_data: LostData,
-    clones: Clones,
-    changing: tokio::sync::Mutex<()>,
+    view_changed: Notify,
+    rollback_detector: reverted::DataRollbackDetector,
+    rebuild: diverged::LedgerRebuild,
+    lost_data: DataLossTracker,
+    clone_detector: CloneDetector,
+    membership_lock: tokio::sync::Mutex<()>,
     delegation_handler: OnceLock<DelegationHandler>,
-    refusals: Refusals,
+    log_limiter: RequestLogLimiter,
     /// A human-readable reason why this member is still waiting to find or join a cluster.
-    waits: Arc<watch::Sender<String>>,
+    wait_reason: Arc<watch::Sender<String>>,
 }
 
-impl Shared {
+impl SharedRaftState {
     fn envelope(&self, to: Incarnation) -> proto::Envelope {
         proto::Envelope {
             cluster: self.cluster.to_string(),
             group: self.store.group().map_or_default(|g| g.to_bytes()),
-            from: self.me.0,
+            from: self.incarnation.0,
             to: to.0,
             saved: self.store.saved_changes(),
-            known: self.copies.saved_count(to),
+            known: self.rollback_detector.saved_count(to),
         }
     }
 
-    fn hello(&self) -> proto::HelloResponse {
+    fn hello_response(&self) -> proto::HelloResponse {
         proto::HelloResponse {
             cluster: self.cluster.to_string(),
             member: self.name.to_string(),
-            incarnation: self.me.0,
+            incarnation: self.incarnation.0,
             group: self.store.group().map_or_default(|g| g.to_bytes()),
-            members: form::list(&self.members),
+            members: form::format_member_list(&self.configured_members),
             // Members exchange `Hello` before Raft has started, so only the stored log can show that a cluster exists.
             founded: !self.store.log_is_empty(),
         }
     }
 
-    fn is_first(&self) -> bool {
-        self.members.first().is_some_and(|m| m.name == self.name)
+    fn is_founder(&self) -> bool {
+        self.configured_members.first().is_some_and(|m| m.name == self.name)
     }
 
     /// Calls `decide` with what the fence needs to know for a vote or a campaign.
-    fn as_voter<T>(&self, decide: impl FnOnce(&Voter<'_>) -> T) -> T {
+    fn with_local_voter<T>(&self, decide: impl FnOnce(&LocalVoter<'_>) -> T) -> T {
         let (permit, promise) = (self.gate.current(), self.promise.lock());
-        decide(&Voter {
+        decide(&LocalVoter {
             now: clock::now(),
             promise: &promise,
             quarantined_until: self.quarantine.until(),
@@ -190,7 +193,7 @@ impl Shared {
     }
 
     /// Returns all nodes in the membership, including learners.
-    fn nodes(&self) -> BTreeMap<Incarnation, Node> {
+    fn nodes(&self) -> BTreeMap<Incarnation, MembershipNode> {
         let Some(raft) = self.raft.get() else { return BTreeMap::new() };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -198,14 +201,14 @@ impl Shared {
     }
 
     /// Looks up an incarnation in the membership, and returns its node.
-    fn node(&self, of: Incarnation) -> Option<Node> {
+    fn node(&self, of: Incarnation) -> Option<MembershipNode> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.nodes().find(|(id, _)| **id == of.0).map(|(_, node)| node.clone())
     }
 
-    fn others(&self) -> Vec<(Incarnation, Node)> {
-        self.nodes().into_iter().filter(|(id, _)| *id != self.me).collect()
+    fn other_nodes(&self) -> Vec<(Incarnation, MembershipNode)> {
+        self.nodes().into_iter().filter(|(id, _)| *id != self.incarnation).collect()
     }
 
     fn leader(&self) -> Option<Incarnation> {
@@ -213,51 +216,51 @@ impl Shared {
     }
 
     fn is_voter(&self) -> bool {
-        self.raft.get().is_some_and(|raft| raft.voter_ids().any(|id| id == self.me.0))
+        self.raft.get().is_some_and(|raft| raft.voter_ids().any(|id| id == self.incarnation.0))
     }
 }
 
 /// This member's handle to the running Raft group.
 #[derive(Clone)]
 pub struct Consensus {
-    shared: Arc<Shared>,
+    shared: Arc<SharedRaftState>,
     raft: Raft,
 }
 
 /// A member that has not found its cluster yet. It serves the peer port, so that the members find each other.
-pub struct Starting<S> {
+pub struct StartingConsensus<S> {
     log: S,
     snapshot_every: u64,
-    shared: Arc<Shared>,
-    timing: Timing,
+    shared: Arc<SharedRaftState>,
+    timing: RaftTiming,
     /// When this process started. The quarantine is measured from this time, because the previous process cannot have
     /// granted a lease any later.
-    began: Time,
-    machine: LedgerStateMachine,
+    process_started_at: Time,
+    state_machine: LedgerStateMachine,
 }
 
-impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
+impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> {
     /// Prepares this member to start Raft. It connects to the other members through `dial`, and sends events such as
     /// acknowledged appends to `events`.
     pub fn new(
         config: &Config,
         log: S,
-        dial: Arc<dyn Dial>,
+        dial: Arc<dyn PeerDialer>,
         gate: Arc<Gate>,
         events: mpsc::Sender<Event>,
-    ) -> Result<Self, StartError> {
-        Self::renewing(config, log, dial, gate, events, Renewal::USUAL)
+    ) -> Result<Self, RaftStartError> {
+        Self::with_renewal(config, log, dial, gate, events, ConnectionRenewalAges::DEFAULT)
     }
 
     /// Like [`new`](Self::new), but replaces connections at the ages given in `renewal`.
-    pub fn renewing(
+    pub fn with_renewal(
         config: &Config,
         log: S,
-        dial: Arc<dyn Dial>,
+        dial: Arc<dyn PeerDialer>,
         gate: Arc<Gate>,
         events: mpsc::Sender<Event>,
-        renewal: Renewal,
-    ) -> Result<Self, StartError> {
+        renewal: ConnectionRenewalAges,
+    ) -> Result<Self, RaftStartError> {
         let store: Arc<dyn DurableState> = Arc::new(log.clone());
         let machine = LedgerStateMachine::new(Arc::clone(&store))?;
         let greeting = proto::HelloRequest {
@@ -265,42 +268,42 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             member: config.member.to_string(),
             incarnation: store.incarnation().0,
         };
-        let shared = Shared {
+        let shared = SharedRaftState {
             cluster: config.cluster.clone(),
             name: config.member.clone(),
-            me: store.incarnation(),
-            members: config.members.clone(),
+            incarnation: store.incarnation(),
+            configured_members: config.members.clone(),
             lease_ms: millis(config.timing.lease()),
             round_trip_limit: config.timing.round_trip_limit(),
-            rebuild: diverged::Rebuild::new(store.has_dropped_log()),
+            rebuild: diverged::LedgerRebuild::new(store.has_dropped_log()),
             store,
             raft: OnceLock::new(),
-            links: Links::new(dial, greeting, renewal),
+            connections: PeerConnectionPool::new(dial, greeting, renewal),
             gate,
             events,
-            reports: Reports::default(),
-            contacts: Contacts::new(config.timing.election_min),
+            reports: ReportExchange::default(),
+            contact_times: RaftContactTimes::new(config.timing.election_min),
             promise: Mutex::default(),
-            lifelines: Registry::default(),
+            lifelines: LifelineRegistry::default(),
             quarantine: Quarantine::new(config.timing.quarantine()),
-            inclusion: removed::Inclusion::default(),
+            own_membership: removed::OwnMembershipStatus::default(),
             applied: machine.applied(),
-            review: Notify::new(),
-            copies: reverted::Copies::default(),
-            lost_data: LostData::default(),
-            clones: Clones::new(clock::now()),
-            changing: tokio::sync::Mutex::default(),
+            view_changed: Notify::new(),
+            rollback_detector: reverted::DataRollbackDetector::default(),
+            lost_data: DataLossTracker::default(),
+            clone_detector: CloneDetector::new(clock::now()),
+            membership_lock: tokio::sync::Mutex::default(),
             delegation_handler: OnceLock::new(),
-            refusals: Refusals::default(),
-            waits: Arc::new(watch::Sender::new("vipd has just started".to_owned())),
+            log_limiter: RequestLogLimiter::default(),
+            wait_reason: Arc::new(watch::Sender::new("vipd has just started".to_owned())),
         };
         Ok(Self {
             log,
-            snapshot_every: SNAPSHOT_EVERY,
+            snapshot_every: ENTRIES_PER_SNAPSHOT,
             shared: Arc::new(shared),
             timing: config.timing,
-            began: clock::now(),
-            machine,
+            process_started_at: clock::now(),
+            state_machine: machine,
         })
     }
 
@@ -318,19 +321,19 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
     }
 
     /// The handler of lifelines on the peer port.
-    pub fn lifelines(&self) -> Lifelines {
-        Lifelines(Arc::clone(&self.shared))
+    pub fn lifeline_acceptor(&self) -> LifelineAcceptor {
+        LifelineAcceptor(Arc::clone(&self.shared))
     }
 
     /// Returns the watch channel that explains why this member has no cluster yet. The caller may publish its own
     /// explanation there.
-    pub fn waits(&self) -> Arc<watch::Sender<String>> {
-        Arc::clone(&self.shared.waits)
+    pub fn wait_reason(&self) -> Arc<watch::Sender<String>> {
+        Arc::clone(&self.shared.wait_reason)
     }
 
     /// Discovers an existing cluster or founds a new one, then starts Raft. While there is no cluster, it waits and logs
     /// the reason.
-    pub async fn start(self) -> Result<Consensus, StartError> {
+    pub async fn start(self) -> Result<Consensus, RaftStartError> {
         let (shared, mut log) = (self.shared, self.log);
         let fresh = shared.store.is_fresh();
         // Persist the longest lease duration before granting any lease, because it determines the length of the
@@ -340,36 +343,40 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         shared.store.raise_longest_lease_ms(shared.lease_ms).await?;
         let quarantine =
             if fresh { Duration::ZERO } else { self.timing.quarantine_for(Duration::from_millis(longest)) };
-        let until = self.began + quarantine;
-        shared.quarantine.set(until);
+        let until = self.process_started_at + quarantine;
+        shared.quarantine.set_end(until);
 
         let found = form::find_cluster(&shared, shared.store.log_is_empty()).await?;
-        shared.waits.send_replace(String::new());
-        let settings = Arc::new(settings(&shared, &self.timing, self.snapshot_every)?);
-        let factory = network::Factory(Arc::clone(&shared));
-        let raft = Raft::new(shared.me.0, settings, factory, log.clone(), self.machine)
+        shared.wait_reason.send_replace(String::new());
+        let settings = Arc::new(build_raft_config(&shared, &self.timing, self.snapshot_every)?);
+        let factory = network::PeerNetworkFactory(Arc::clone(&shared));
+        let raft = Raft::new(shared.incarnation.0, settings, factory, log.clone(), self.state_machine)
             .await
-            .map_err(|e| StartError::Raft(e.to_string()))?;
+            .map_err(|e| RaftStartError::Raft(e.to_string()))?;
         // This cannot fail, because `shared.raft` is set nowhere else.
         let _ = shared.raft.set(raft.clone());
-        runtime::spawn(quarantine::end(Arc::clone(&shared), until));
-        if let Found::Founder(nodes) = found {
+        runtime::spawn(quarantine::enable_elections_after(Arc::clone(&shared), until));
+        if let ClusterDiscoveryOutcome::Founder(nodes) = found {
             // Persist an initial vote before writing the first log entry (FENCING.md, hole 8).
-            let nobody = types::Vote::new(0, shared.me.0);
-            log.save_vote(&nobody).await.map_err(|e| StartError::Raft(e.to_string()))?;
-            raft.initialize(nodes).await.map_err(|e| StartError::Raft(e.to_string()))?;
+            let nobody = types::Vote::new(0, shared.incarnation.0);
+            log.save_vote(&nobody).await.map_err(|e| RaftStartError::Raft(e.to_string()))?;
+            raft.initialize(nodes).await.map_err(|e| RaftStartError::Raft(e.to_string()))?;
         } else {
-            runtime::spawn(join::until_taken_in(Arc::clone(&shared)));
+            runtime::spawn(join::ask_until_joined(Arc::clone(&shared)));
         }
-        runtime::spawn(reverted::start_over(Arc::clone(&shared)));
+        runtime::spawn(reverted::recover_from_rollback(Arc::clone(&shared)));
         runtime::spawn(reports::run(Arc::clone(&shared)));
         runtime::spawn(store::monitor_disk(Arc::clone(&shared.store), shared.events.clone()));
-        runtime::spawn(lifeline::keep(Arc::clone(&shared)));
+        runtime::spawn(lifeline::maintain_lifeline(Arc::clone(&shared)));
         Ok(Consensus { shared, raft })
     }
 }
 
-fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<openraft::Config, StartError> {
+fn build_raft_config(
+    shared: &SharedRaftState,
+    timing: &RaftTiming,
+    snapshot_every: u64,
+) -> Result<openraft::Config, RaftStartError> {
     let settings = openraft::Config {
         cluster_name: shared.cluster.to_string(),
         heartbeat_interval: millis(timing.heartbeat),
@@ -386,12 +393,12 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         max_in_snapshot_log_to_keep: snapshot_every,
         ..openraft::Config::default()
     };
-    settings.validate().map_err(|e| StartError::Settings(e.to_string()))
+    settings.validate().map_err(|e| RaftStartError::Settings(e.to_string()))
 }
 
 impl Consensus {
     pub fn incarnation(&self) -> Incarnation {
-        self.shared.me
+        self.shared.incarnation
     }
 
     /// Returns the `host:port` address of each other member. Returns `None` until this member has joined, because until
@@ -400,32 +407,33 @@ impl Consensus {
         let view = self.view();
         let others = view.members().filter(|(_, member)| member.name != self.shared.name);
         let addresses = others.map(|(_, member)| (member.name.clone(), member.peer.clone()));
-        (view.nodes.contains_key(&self.shared.me) || view.removed.is_some()).then(|| addresses.collect())
+        (view.nodes.contains_key(&self.shared.incarnation) || view.removal_index.is_some())
+            .then(|| addresses.collect())
     }
 
     /// Waits until this member has abandoned its data directory or its log. The process then has to restart.
-    pub fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.shared.copies.abandoned()
+    pub fn wait_until_abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.shared.rollback_detector.wait_until_abandoned()
     }
 
     /// Returns true while this member is in quarantine, and so may neither vote nor lead (FENCING.md, hole 2).
     pub fn in_quarantine(&self) -> bool {
-        self.shared.quarantine.is_on()
+        self.shared.quarantine.is_active()
     }
 
     /// Returns this member's own report and the reports received from the other members.
-    pub fn reports(&self) -> &Reports {
+    pub fn reports(&self) -> &ReportExchange {
         &self.shared.reports
     }
 
     /// Returns a receiver for the ledger, which is updated after each batch of entries is applied.
-    pub fn applied(&self) -> watch::Receiver<Applied> {
+    pub fn applied(&self) -> watch::Receiver<AppliedLedger> {
         self.shared.applied.clone()
     }
 
     /// Appends `command` to the log, if this member is the leader. The ledger reflects the command once it is applied.
-    pub async fn propose(&self, command: Command, deadline: Duration) -> Result<(), ProposeError> {
-        codec::command_bytes(&command).map_err(|e| ProposeError::Raft(e.to_string()))?;
+    pub async fn propose(&self, command: LedgerCommand, deadline: Duration) -> Result<(), ProposeError> {
+        codec::encode_command(&command).map_err(|e| ProposeError::Raft(e.to_string()))?;
         match runtime::timeout(deadline, self.raft.client_write(command)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(ProposeError::Raft(error.to_string())),
@@ -439,41 +447,47 @@ impl Consensus {
     }
 
     /// Delegates an operator's request to the leader.
-    pub async fn delegate(&self, verb: Verb, who: &Who, deadline: Duration) -> Result<Answer, Unanswered> {
-        if self.shared.inclusion.removed_at().is_some() {
-            return Err(Unanswered::NotSent);
+    pub async fn delegate(
+        &self,
+        verb: DelegatedCommand,
+        who: &OperatorIdentity,
+        deadline: Duration,
+    ) -> Result<DelegatedResponse, DelegationError> {
+        if self.shared.own_membership.removed_at().is_some() {
+            return Err(DelegationError::NotSent);
         }
-        let leader = self.view().leader.filter(|l| *l != self.shared.me).ok_or(Unanswered::NotSent)?;
-        let node = self.shared.nodes().remove(&leader).ok_or(Unanswered::NotSent)?;
-        self.pass_on(leader, &node, verb, who, deadline).await
+        let leader =
+            self.view().leader.filter(|l| *l != self.shared.incarnation).ok_or(DelegationError::NotSent)?;
+        let node = self.shared.nodes().remove(&leader).ok_or(DelegationError::NotSent)?;
+        self.forward(leader, &node, verb, who, deadline).await
     }
 
     /// Returns the names of the other members, including learners.
-    pub fn others(&self) -> Vec<Name> {
-        self.shared.others().into_iter().filter_map(|(_, node)| node.name.parse().ok()).collect()
+    pub fn other_member_names(&self) -> Vec<Name> {
+        self.shared.other_nodes().into_iter().filter_map(|(_, node)| node.name.parse().ok()).collect()
     }
 
     /// Sends a request to one other member.
-    pub async fn ask(
+    pub async fn send_to_member(
         &self,
         name: &Name,
-        verb: Verb,
-        who: &Who,
+        verb: DelegatedCommand,
+        who: &OperatorIdentity,
         deadline: Duration,
-    ) -> Result<Answer, Unanswered> {
-        let other = self.shared.others().into_iter().find(|(_, node)| node.name == name.as_str());
-        let (id, node) = other.ok_or(Unanswered::NotSent)?;
-        self.pass_on(id, &node, verb, who, deadline).await
+    ) -> Result<DelegatedResponse, DelegationError> {
+        let other = self.shared.other_nodes().into_iter().find(|(_, node)| node.name == name.as_str());
+        let (id, node) = other.ok_or(DelegationError::NotSent)?;
+        self.forward(id, &node, verb, who, deadline).await
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
         to: Incarnation,
-        node: &Node,
-        verb: Verb,
-        who: &Who,
+        node: &MembershipNode,
+        verb: DelegatedCommand,
+        who: &OperatorIdentity,
         deadline: Duration,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<DelegatedResponse, DelegationError> {
         let request = proto::ForwardRequest {
             envelope: Some(self.shared.envelope(to)),
             verb: Some(verb),
@@ -482,30 +496,34 @@ impl Consensus {
         };
         let answer = self
             .shared
-            .links
+            .connections
             .call(&node.name, &node.peer, deadline, |mut c| async move { c.forward(request).await })
             .await;
         let answer = answer.map_err(|error| {
             tracing::debug!(member = %node.name, %error, "a request was not answered");
-            if error.is_unsent() { Unanswered::NotSent } else { Unanswered::Unknown(node.name.clone()) }
+            if error.is_unsent() {
+                DelegationError::NotSent
+            } else {
+                DelegationError::OutcomeUnknown(node.name.clone())
+            }
         })?;
         // The field can be `None` if a newer vipd has sent a kind of answer that this version does not know.
-        answer.answer.ok_or_else(|| Unanswered::Unknown(node.name.clone()))
+        answer.answer.ok_or_else(|| DelegationError::OutcomeUnknown(node.name.clone()))
     }
 
     /// Starts a leadership transfer. The target `to` campaigns, and the voters drop their leases for this leader.
-    pub async fn transfer(&self, to: Incarnation) -> Result<(), ProposeError> {
+    pub async fn transfer_leadership(&self, to: Incarnation) -> Result<(), ProposeError> {
         self.raft.trigger().transfer_leader(to.0).await.map_err(|e| ProposeError::Raft(e.to_string()))
     }
 
     /// Stops this member from sending appends in `term` until the given time.
-    pub fn fall_silent(&self, term: Term, until: Time) {
-        self.shared.contacts.fall_silent(term, until);
+    pub fn pause_heartbeats(&self, term: Term, until: Time) {
+        self.shared.contact_times.pause_heartbeats(term, until);
     }
 
     /// While `holds` is true, this member starts no election. It still votes, and takes over in a transfer.
     pub fn hold_elections(&self, holds: bool) {
-        self.shared.contacts.hold_elections(holds);
+        self.shared.contact_times.hold_elections(holds);
     }
 
     /// Starts a campaign because the leader of `term` has exited. `after` is the delay before the first vote request.
@@ -514,30 +532,30 @@ impl Consensus {
     }
 
     /// The number of lifelines to and from this member.
-    pub fn lifelines(&self) -> usize {
+    pub fn lifeline_count(&self) -> usize {
         self.shared.lifelines.count()
     }
 
     /// The time at which this member last accepted an append from a leader.
-    pub fn heard(&self) -> Option<Time> {
-        Some(self.shared.contacts.last_heard()).filter(|at| *at > Time::default())
+    pub fn last_append_at(&self) -> Option<Time> {
+        Some(self.shared.contact_times.last_append_at()).filter(|at| *at > Time::default())
     }
 
     /// Changes the membership, if this member leads.
-    pub async fn change(&self, change: Change) -> Result<(), Refusal> {
-        change::make(&self.shared, change).await
+    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), RequestRefusal> {
+        change::apply_change(&self.shared, change).await
     }
 
     /// Returns the reason why this member has not been added to the cluster yet, or an empty string once it has joined.
-    pub fn refused(&self) -> String {
-        if self.shared.clones.is_clone() {
+    pub fn not_joined_reason(&self) -> String {
+        if self.shared.clone_detector.is_clone() {
             return self.shared.clone_reason();
         }
-        self.shared.waits.borrow().clone()
+        self.shared.wait_reason.borrow().clone()
     }
 
     /// The cluster's random id. It is the key of the checksum of `haproxy.cfg`, so a status must not show it.
-    pub fn cluster_id(&self) -> Option<vipd_model::GroupId> {
+    pub fn cluster_id(&self) -> Option<vipd_model::ClusterId> {
         self.shared.store.group()
     }
 
@@ -547,12 +565,12 @@ impl Consensus {
     }
 
     /// Returns the hosts that claim to be a member but are not at that member's address.
-    pub fn strays(&self) -> Vec<Stray> {
-        self.shared.clones.strays(clock::now())
+    pub fn strays(&self) -> Vec<StrayHost> {
+        self.shared.clone_detector.strays(clock::now())
     }
 
     /// Returns the members that are running without their data, and have asked this member for help.
-    pub fn lost_data(&self) -> BTreeMap<Name, DataLoss> {
+    pub fn lost_data(&self) -> BTreeMap<Name, DataLossKind> {
         self.shared.lost_data.recent(clock::now(), &self.shared.nodes())
     }
 
@@ -567,23 +585,25 @@ impl Consensus {
             role: match metrics.state {
                 // Report a new leader as a candidate until its own vote is on disk, because it accepts no proposals
                 // before then.
-                ServerState::Leader if metrics.current_leader == Some(self.shared.me.0) => Role::Leader,
-                ServerState::Leader => Role::Candidate,
-                ServerState::Candidate => Role::Candidate,
-                ServerState::Follower => Role::Follower,
-                ServerState::Learner | ServerState::Shutdown => Role::Learner,
+                ServerState::Leader if metrics.current_leader == Some(self.shared.incarnation.0) => {
+                    RaftRole::Leader
+                }
+                ServerState::Leader => RaftRole::Candidate,
+                ServerState::Candidate => RaftRole::Candidate,
+                ServerState::Follower => RaftRole::Follower,
+                ServerState::Learner | ServerState::Shutdown => RaftRole::Learner,
             },
             term: Term(metrics.vote.leader_id.term),
             leader: metrics.current_leader.map(Incarnation),
-            configs: configs.map(|c| c.iter().map(|id| Incarnation(*id)).collect()).collect(),
+            voter_sets: configs.map(|c| c.iter().map(|id| Incarnation(*id)).collect()).collect(),
             has_uncommitted_voters: metrics.state.is_leader()
                 && metrics.committed_membership_config.get_joint_config() != membership.get_joint_config(),
             nodes,
-            membership: removed::position(membership),
-            removed: self.shared.inclusion.removed_at().map(|at| at - 1),
+            membership_version: removed::membership_version(membership),
+            removal_index: self.shared.own_membership.removed_at().map(|at| at - 1),
             last_index: self.raft.data_metrics().borrow_watched().last_log.map_or(0, |id| id.index),
-            heard: self.heard(),
-            campaigned: self.shared.contacts.last_campaign(),
+            last_append_at: self.last_append_at(),
+            campaigned_at: self.shared.contact_times.campaigned_at(),
         }
     }
 
@@ -595,16 +615,16 @@ impl Consensus {
             let mut changes = this.raft.server_metrics();
             let mut before = RaftView::default();
             loop {
-                this.shared.update_inclusion();
+                this.shared.update_own_membership();
                 let view = this.view();
-                this.shared.contacts.note_role(&before, &view);
+                this.shared.contact_times.note_role(&before, &view);
                 before = view.clone();
                 if this.shared.events.send(Event::Raft(view)).await.is_err() {
                     return "the driver has stopped".to_owned();
                 }
                 let ended = tokio::select! {
                     changed = changes.changed() => changed.is_err(),
-                    () = this.shared.review.notified() => false,
+                    () = this.shared.view_changed.notified() => false,
                 };
                 if ended {
                     let state = this.raft.metrics().borrow_watched().running_state.clone();

@@ -28,8 +28,8 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 
-use super::types::{Node, Vote};
-use super::{Shared, quarantine};
+use super::types::{MembershipNode, Vote};
+use super::{SharedRaftState, quarantine};
 use vipd_api::proto;
 use vipd_engine::decide::Event;
 use vipd_model::mutant::{self, Mutant};
@@ -37,17 +37,17 @@ use vipd_model::{Incarnation, Term, Time};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 pub use vipd_transport::conn::detect::LIFELINE as PREFACE;
-use vipd_transport::tls::{Principal, Wire};
+use vipd_transport::tls::{CallerPrincipal, MaybeTlsStream};
 
 /// The only byte that the leader sends on a lifeline. It confirms that the leader has accepted the lifeline.
-const HELD: u8 = 6;
+const CONFIRMATION_BYTE: u8 = 6;
 
 /// The idle time before TCP sends keepalive probes. A lifeline is silent, so without probes a host that lost its power
 /// would count as connected for ever. Followers replace their lifelines before the probes start. So probes lost in a
 /// network outage do not close a lifeline that is still in use.
 const KEEPALIVE_IDLE_TIME: Duration = Duration::from_mins(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const PROBES: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// The maximum size of a greeting. A real greeting takes about fifty bytes plus the cluster name.
 const GREETING_MAX: usize = 512;
@@ -58,7 +58,7 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of lifelines that a leader holds for one incarnation. This allows for the current lifeline, its
 /// replacement, and two stale ones whose FIN was lost. If another one arrives, the leader resets the oldest. A follower
 /// does not mistake a reset for the leader's exit.
-const HELD_MAX: usize = 4;
+const LIFELINES_PER_FOLLOWER_MAX: usize = 4;
 
 /// The delay before reconnecting after a lifeline has broken or failed to open.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
@@ -76,7 +76,7 @@ const CAMPAIGN_PERIOD: Duration = Duration::from_millis(100);
 
 /// How a lifeline ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum LifelineEnd {
     /// The process at the other end has exited, as far as this end can tell.
     Fin,
     /// The lifeline ended without a FIN, so the other process may still be running.
@@ -84,28 +84,28 @@ pub enum End {
 }
 
 /// An established lifeline, as a future that resolves when the connection ends. Dropping it closes the lifeline.
-pub type Held = BoxFuture<'static, End>;
+pub type OpenLifeline = BoxFuture<'static, LifelineEnd>;
 
-/// Establishes a lifeline on a new connection: sends `greeting` and waits for the leader to confirm with `HELD`.
-pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
+/// Establishes a lifeline on a new connection: sends `greeting` and waits for the leader to confirm with `CONFIRMATION_BYTE`.
+pub async fn establish(mut wire: MaybeTlsStream, greeting: Vec<u8>) -> io::Result<OpenLifeline> {
     let length = u16::try_from(greeting.len()).map_err(io::Error::other)?;
     let words = [&PREFACE[..], &length.to_be_bytes(), &greeting].concat();
     wire.write_all(&words).await?;
     wire.flush().await?;
-    if wire.read_u8().await? != HELD {
+    if wire.read_u8().await? != CONFIRMATION_BYTE {
         return Err(io::Error::other("the other end does not hold lifelines"));
     }
     Ok(Box::pin(async move {
         let mut byte = [0];
         let read = wire.read(&mut byte).await;
         match read {
-            // Any data is a protocol error, because the leader sends nothing after `HELD`.
-            Ok(1..) => End::Broken,
+            // Any data is a protocol error, because the leader sends nothing after `CONFIRMATION_BYTE`.
+            Ok(1..) => LifelineEnd::Broken,
             Ok(0) | Err(_) => {
                 if wire.is_fin(&read) {
-                    End::Fin
+                    LifelineEnd::Fin
                 } else {
-                    End::Broken
+                    LifelineEnd::Broken
                 }
             }
         }
@@ -114,22 +114,22 @@ pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
 
 /// Accepts the followers' lifelines on the leader, and keeps them open.
 #[derive(Clone)]
-pub struct Lifelines(pub(super) Arc<Shared>);
+pub struct LifelineAcceptor(pub(super) Arc<SharedRaftState>);
 
 /// An incoming lifeline whose greeting is valid, but which the leader has not confirmed yet.
 #[derive(Debug)]
-pub struct Greeted {
-    wire: Wire,
+pub struct UnconfirmedLifeline {
+    wire: MaybeTlsStream,
     from: Incarnation,
 }
 
 /// Why an incoming lifeline was refused.
 #[derive(Debug, thiserror::Error)]
-pub enum Unheld {
+pub enum LifelineRefusal {
     #[error("the greeting cannot be read: {0}")]
-    Garbled(#[from] prost::DecodeError),
+    MalformedGreeting(#[from] prost::DecodeError),
     #[error("{}", .0.message())]
-    Stranger(Box<tonic::Status>),
+    SenderRefused(Box<tonic::Status>),
     #[error("{0} is not in this cluster")]
     NotMember(Incarnation),
     #[error("this member does not lead term {0}")]
@@ -138,37 +138,45 @@ pub enum Unheld {
     Io(#[from] io::Error),
 }
 
-impl Lifelines {
+impl LifelineAcceptor {
     /// The peer addresses from both the Raft membership and the configuration file, except those of removed members.
-    pub fn addresses(&self) -> BTreeSet<String> {
+    pub fn peer_addresses(&self) -> BTreeSet<String> {
         let members = self.0.nodes().into_values().map(|node| node.peer);
         let removed = &self.0.applied.borrow().ledger.removed;
-        let listed = self.0.members.iter().filter(|m| !removed.contains(&m.name));
+        let listed = self.0.configured_members.iter().filter(|m| !removed.contains(&m.name));
         members.chain(listed.map(|m| m.peer.clone())).collect()
     }
 
     /// Validates a lifeline greeting and returns its sender. The sender must be another member of this cluster, and this
     /// member must be the leader of the term in the greeting.
-    pub fn admit(&self, principal: &Principal, greeting: &[u8]) -> Result<Incarnation, Unheld> {
+    pub fn validate_greeting(
+        &self,
+        principal: &CallerPrincipal,
+        greeting: &[u8],
+    ) -> Result<Incarnation, LifelineRefusal> {
         let greeting = proto::LifelineGreeting::decode(greeting)?;
         let raft = self.0.admit(principal, greeting.envelope.as_ref());
-        let raft = raft.map_err(|status| Unheld::Stranger(Box::new(status)))?;
+        let raft = raft.map_err(|status| LifelineRefusal::SenderRefused(Box::new(status)))?;
         let from = Incarnation(greeting.envelope.map_or(0, |e| e.from));
-        if from == self.0.me || !self.0.nodes().contains_key(&from) {
-            return Err(Unheld::NotMember(from));
+        if from == self.0.incarnation || !self.0.nodes().contains_key(&from) {
+            return Err(LifelineRefusal::NotMember(from));
         }
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && metrics.vote.leader_id.term == greeting.term;
-        if leads { Ok(from) } else { Err(Unheld::NotLeader(Term(greeting.term))) }
+        if leads { Ok(from) } else { Err(LifelineRefusal::NotLeader(Term(greeting.term))) }
     }
 
     /// Reads and validates the greeting that follows the preface on `wire`. Until the greeting is validated, the sender
-    /// is untrusted and its connection may be dropped. Dropping it is safe: the sender has not received `HELD` yet, so
+    /// is untrusted and its connection may be dropped. Dropping it is safe: the sender has not received `CONFIRMATION_BYTE` yet, so
     /// it does not interpret the FIN as this process exiting.
-    pub async fn greet(&self, mut wire: Wire, principal: &Principal) -> Option<Greeted> {
-        match runtime::timeout(OPENING_TIMEOUT, self.greeted(&mut wire, principal)).await {
-            Ok(Ok(from)) => return Some(Greeted { wire, from }),
+    pub async fn accept_greeting(
+        &self,
+        mut wire: MaybeTlsStream,
+        principal: &CallerPrincipal,
+    ) -> Option<UnconfirmedLifeline> {
+        match runtime::timeout(OPENING_TIMEOUT, self.read_greeting(&mut wire, principal)).await {
+            Ok(Ok(from)) => return Some(UnconfirmedLifeline { wire, from }),
             Ok(Err(why)) => tracing::debug!(%why, "a lifeline was refused"),
             Err(_) => tracing::debug!("a lifeline's greeting did not arrive in time"),
         }
@@ -176,17 +184,17 @@ impl Lifelines {
     }
 
     /// Confirms a follower's lifeline, and keeps it open until the follower disconnects or the lifeline is evicted.
-    pub async fn hold(self, greeted: Greeted) {
-        let Greeted { mut wire, from } = greeted;
-        // Duplicate the descriptor before sending `HELD`. From then on, this end sends a FIN only if the process exits.
+    pub async fn hold(self, greeted: UnconfirmedLifeline) {
+        let UnconfirmedLifeline { mut wire, from } = greeted;
+        // Duplicate the descriptor before sending `CONFIRMATION_BYTE`. From then on, this end sends a FIN only if the process exits.
         let kept = match wire.tcp().as_fd().try_clone_to_owned() {
-            Ok(kept) => Kept(ManuallyDrop::new(kept)),
+            Ok(kept) => LeakedSocket(ManuallyDrop::new(kept)),
             Err(error) => return tracing::warn!(%error, "a lifeline cannot be held"),
         };
-        if let Err(error) = probe(&kept) {
+        if let Err(error) = enable_keepalive(&kept) {
             tracing::warn!(%error, "a lifeline is not probed: it counts until this process exits if the other host dies");
         }
-        match runtime::timeout(OPENING_TIMEOUT, say_held(&mut wire)).await {
+        match runtime::timeout(OPENING_TIMEOUT, send_confirmation(&mut wire)).await {
             Ok(Ok(())) => {
                 tracing::debug!(%from, "holds a lifeline");
                 let ours = self.0.lifelines.add(from);
@@ -199,8 +207,8 @@ impl Lifelines {
                 // A FIN means that the follower's process has exited, with two exceptions. The follower may have
                 // renewed its lifeline, in which case the new one is already open. Or it may follow another leader, in
                 // which case this member no longer leads.
-                if ended && self.leads() && !self.0.lifelines.holds(from) {
-                    self.0.forget(from);
+                if ended && self.is_leader() && !self.0.lifelines.has_lifeline_from(from) {
+                    self.0.forget_report_of(from);
                 }
             }
             Ok(Err(error)) => tracing::debug!(%from, %error, "a lifeline broke before it was held"),
@@ -209,41 +217,45 @@ impl Lifelines {
         kept.reset();
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         let metrics = self.0.raft.get().map(|raft| raft.server_metrics());
         metrics.is_some_and(|metrics| metrics.borrow_watched().state == ServerState::Leader)
     }
 
-    async fn greeted(&self, wire: &mut Wire, principal: &Principal) -> Result<Incarnation, Unheld> {
+    async fn read_greeting(
+        &self,
+        wire: &mut MaybeTlsStream,
+        principal: &CallerPrincipal,
+    ) -> Result<Incarnation, LifelineRefusal> {
         let length = usize::from(wire.read_u16().await?);
         if length > GREETING_MAX {
-            return Err(Unheld::Io(io::Error::other("it is too long")));
+            return Err(LifelineRefusal::Io(io::Error::other("it is too long")));
         }
         let mut greeting = vec![0; length];
         wire.read_exact(&mut greeting).await?;
-        self.admit(principal, &greeting)
+        self.validate_greeting(principal, &greeting)
     }
 }
 
-async fn say_held(wire: &mut Wire) -> io::Result<()> {
-    wire.write_all(&[HELD]).await?;
+async fn send_confirmation(wire: &mut MaybeTlsStream) -> io::Result<()> {
+    wire.write_all(&[CONFIRMATION_BYTE]).await?;
     wire.flush().await
 }
 
 /// A duplicate descriptor of a connection (close-on-exec). Dropping this value leaks the descriptor on purpose. The
 /// peer therefore sees no FIN until this process exits, whatever happens to the task or to the whole runtime.
-struct Kept(ManuallyDrop<OwnedFd>);
+struct LeakedSocket(ManuallyDrop<OwnedFd>);
 
 /// Enables TCP keepalive, so that the kernel detects a dead peer.
-fn probe(line: &Kept) -> io::Result<()> {
-    let Kept(fd) = line;
+fn enable_keepalive(line: &LeakedSocket) -> io::Result<()> {
+    let LeakedSocket(fd) = line;
     sockopt::set_tcp_keepidle(&**fd, KEEPALIVE_IDLE_TIME)?;
     sockopt::set_tcp_keepintvl(&**fd, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(&**fd, PROBES)?;
+    sockopt::set_tcp_keepcnt(&**fd, KEEPALIVE_PROBES)?;
     Ok(sockopt::set_socket_keepalive(&**fd, true)?)
 }
 
-impl Kept {
+impl LeakedSocket {
     /// Closes this descriptor, and makes the kernel reset the connection when its last descriptor is closed.
     fn reset(self) {
         let fd = ManuallyDrop::into_inner(self.0);
@@ -258,26 +270,26 @@ impl Kept {
 
 /// The lifelines to and from this member.
 #[derive(Default)]
-pub(super) struct Registry {
+pub(super) struct LifelineRegistry {
     /// The incoming lifelines, grouped by the follower's incarnation. Each queue has the oldest lifeline first.
-    others: Mutex<BTreeMap<Incarnation, VecDeque<oneshot::Sender<()>>>>,
+    incoming: Mutex<BTreeMap<Incarnation, VecDeque<oneshot::Sender<()>>>>,
     /// Whether this member holds a lifeline to its leader.
-    has_own: AtomicBool,
+    has_outgoing: AtomicBool,
 }
 
-impl Registry {
+impl LifelineRegistry {
     /// Registers a lifeline opened by the member `from`. The returned future resolves if the lifeline is evicted
-    /// because that member has more than `HELD_MAX` lifelines.
+    /// because that member has more than `LIFELINES_PER_FOLLOWER_MAX` lifelines.
     fn add(&self, from: Incarnation) -> impl Future<Output = ()> + Send + use<> {
         let (give_up, given_up) = oneshot::channel();
-        let mut all = self.others.lock();
+        let mut all = self.incoming.lock();
         all.retain(|_, lines| {
             lines.retain(|line| !line.is_closed());
             !lines.is_empty()
         });
         let lines = all.entry(from).or_default();
         lines.push_back(give_up);
-        if lines.len() > HELD_MAX
+        if lines.len() > LIFELINES_PER_FOLLOWER_MAX
             && let Some(oldest) = lines.pop_front()
         {
             let _ = oldest.send(());
@@ -290,71 +302,71 @@ impl Registry {
     }
 
     /// Returns true if the given incarnation has an open lifeline to this member.
-    fn holds(&self, of: Incarnation) -> bool {
-        let all = self.others.lock();
+    fn has_lifeline_from(&self, of: Incarnation) -> bool {
+        let all = self.incoming.lock();
         all.get(&of).is_some_and(|lines| lines.iter().any(|line| !line.is_closed()))
     }
 
-    fn note_own(&self, held: bool) {
-        self.has_own.store(held, Ordering::Relaxed);
+    fn set_has_outgoing(&self, held: bool) {
+        self.has_outgoing.store(held, Ordering::Relaxed);
     }
 
     /// The number of lifelines.
     pub(super) fn count(&self) -> usize {
-        let all = self.others.lock();
+        let all = self.incoming.lock();
         let of_others = all.values().flatten().filter(|line| !line.is_closed()).count();
-        of_others + usize::from(self.has_own.load(Ordering::Relaxed))
+        of_others + usize::from(self.has_outgoing.load(Ordering::Relaxed))
     }
 }
 
 /// The leader that this member follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Followed {
+struct FollowedLeader {
     term: Term,
     leader: Incarnation,
-    node: Node,
+    node: MembershipNode,
 }
 
 /// A follower's lifeline to its leader.
-struct Line {
+struct LifelineToLeader {
     term: Term,
-    renew: Time,
+    renew_at: Time,
     /// When this lifeline is closed, even if no replacement could be opened.
-    ends: Time,
-    end: Held,
+    close_at: Time,
+    connection: OpenLifeline,
 }
 
 /// Holds a lifeline to the current leader, until the process exits.
-pub(super) async fn keep(shared: Arc<Shared>) {
+pub(super) async fn maintain_lifeline(shared: Arc<SharedRaftState>) {
     let Some(raft) = shared.raft.get().cloned() else { return };
     let mut changes = raft.server_metrics();
-    let mut line: Option<Line> = None;
+    let mut line: Option<LifelineToLeader> = None;
     let mut not_before = (Term(0), clock::now());
     loop {
-        let followed = shared.followed();
+        let followed = shared.followed_leader();
         // Keep the lifeline during an election. The last leader may not have stepped down yet, and would tell all members that
         // this one has exited. In a large cluster their reports about that would delay the handover.
         let is_needed = followed.is_some() || shared.leader().is_none();
         // Close a lifeline at its maximum age, even without a replacement. Closing it ourselves is not treated as a
         // sign that the leader has exited.
-        line.take_if(|line| !is_needed || clock::now() >= line.ends);
+        line.take_if(|line| !is_needed || clock::now() >= line.close_at);
         if let Some(followed) = followed.as_ref().filter(|followed| followed.term != not_before.0) {
-            not_before = (followed.term, clock::now() + first_pause(shared.nodes().len()));
+            not_before = (followed.term, clock::now() + first_open_delay(shared.nodes().len()));
         }
-        let held = line.as_ref().map(|line| (line.term, line.renew));
+        let held = line.as_ref().map(|line| (line.term, line.renew_at));
         let due = match &followed {
-            Some(followed) => Some(due(followed.term, held, not_before)),
-            None => line.as_ref().map(|line| line.ends),
+            Some(followed) => Some(next_open_time(followed.term, held, not_before)),
+            None => line.as_ref().map(|line| line.close_at),
         };
-        shared.lifelines.note_own(line.is_some() && followed.is_some());
+        shared.lifelines.set_has_outgoing(line.is_some() && followed.is_some());
         tokio::select! {
             biased;
-            end = ended(&mut line) => {
-                not_before = lost(&shared, &mut line, end).await;
+            end = wait_for_end(&mut line) => {
+                not_before = on_lifeline_ended(&shared, &mut line, end).await;
                 continue;
             }
             changed = changes.changed() => if changed.is_err() { return } else { continue },
-            () = shared.clones.changed() => continue,
+            () = shared.clone_detector.changed() => continue,
             () = runtime::sleep(due.unwrap_or_default().since(clock::now())), if due.is_some() => {}
         }
         let Some(followed) = followed else { continue };
@@ -362,13 +374,13 @@ pub(super) async fn keep(shared: Arc<Shared>) {
         // this process has exited. Keep watching the old lifeline, and close it only once the new one is open.
         tokio::select! {
             biased;
-            end = ended(&mut line) => not_before = lost(&shared, &mut line, end).await,
+            end = wait_for_end(&mut line) => not_before = on_lifeline_ended(&shared, &mut line, end).await,
             opened = open(&shared, &followed) => {
                 not_before = (followed.term, clock::now() + REOPEN_PAUSE);
                 if let Some(end) = opened {
-                    let (now, renewal) = (clock::now(), shared.links.renewal);
-                    let (renew, ends) = (now + renewal.lifeline, now + renewal.ends);
-                    line = Some(Line { term: followed.term, renew, ends, end });
+                    let (now, renewal) = (clock::now(), shared.connections.renewal);
+                    let (renew, ends) = (now + renewal.lifeline, now + renewal.max_age);
+                    line = Some(LifelineToLeader { term: followed.term, renew_at: renew, close_at: ends, connection: end });
                 }
             }
         }
@@ -376,7 +388,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 }
 
 /// The clients wait for a new leader's claim, which must not wait for the TLS handshakes of the lifelines.
-fn first_pause(members: usize) -> Duration {
+fn first_open_delay(members: usize) -> Duration {
     HANDSHAKE_ALLOWANCE * u32::try_from(members.saturating_sub(1)).unwrap_or_default().min(8)
 }
 
@@ -384,7 +396,7 @@ fn first_pause(members: usize) -> Duration {
 ///
 /// `held` contains the current lifeline's term and renewal time. `not_before` contains the term of the last attempted
 /// or lost lifeline, and the earliest time to retry. Each pair is ignored if its term differs from `term`.
-fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time {
+fn next_open_time(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time {
     let of_term = |it: &(Term, Time)| it.0 == term;
     let wait = Some(not_before).filter(of_term).map_or_default(|(_, until)| until);
     held.filter(of_term).map_or(wait, |(_, renew)| renew.max(wait))
@@ -392,28 +404,32 @@ fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time
 
 /// Handles the end of a lifeline. A FIN means that the leader has exited. Returns the lifeline's term and the earliest
 /// time to reconnect.
-async fn lost(shared: &Arc<Shared>, line: &mut Option<Line>, end: End) -> (Term, Time) {
+async fn on_lifeline_ended(
+    shared: &Arc<SharedRaftState>,
+    line: &mut Option<LifelineToLeader>,
+    end: LifelineEnd,
+) -> (Term, Time) {
     let term = line.take().map_or(Term(0), |l| l.term);
     let not_before = (term, clock::now() + REOPEN_PAUSE);
-    if end == End::Fin || mutant::on(Mutant::ResetIsFin) {
-        shared.leader_ended(term).await;
+    if end == LifelineEnd::Fin || mutant::on(Mutant::ResetIsFin) {
+        shared.on_leader_exited(term).await;
     } else {
         tracing::debug!(%term, "the lifeline to the leader broke");
     }
     not_before
 }
 
-async fn ended(line: &mut Option<Line>) -> End {
+async fn wait_for_end(line: &mut Option<LifelineToLeader>) -> LifelineEnd {
     match line {
-        Some(line) => (&mut line.end).await,
+        Some(line) => (&mut line.connection).await,
         None => pending().await,
     }
 }
 
-async fn open(shared: &Shared, followed: &Followed) -> Option<Held> {
-    let Followed { term, leader, node } = followed;
+async fn open(shared: &SharedRaftState, followed: &FollowedLeader) -> Option<OpenLifeline> {
+    let FollowedLeader { term, leader, node } = followed;
     let greeting = proto::LifelineGreeting { envelope: Some(shared.envelope(*leader)), term: term.0 };
-    let opening = shared.links.lifeline(&node.name, &node.peer, greeting.encode_to_vec());
+    let opening = shared.connections.open_lifeline(&node.name, &node.peer, greeting.encode_to_vec());
     match runtime::timeout(OPENING_TIMEOUT, opening).await {
         Ok(Ok(held)) => return Some(held),
         Ok(Err(error)) => tracing::debug!(leader = %node.name, %error, "no lifeline to the leader"),
@@ -422,32 +438,34 @@ async fn open(shared: &Shared, followed: &Followed) -> Option<Held> {
     None
 }
 
-impl Shared {
-    fn followed(&self) -> Option<Followed> {
+impl SharedRaftState {
+    fn followed_leader(&self) -> Option<FollowedLeader> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();
-        let leader = metrics.current_leader.filter(|l| *l != self.me.0 && metrics.vote.committed)?;
+        let leader = metrics.current_leader.filter(|l| *l != self.incarnation.0 && metrics.vote.committed)?;
         let (_, node) = metrics.membership_config.nodes().find(|(id, _)| **id == leader)?;
         let term = Term(metrics.vote.leader_id.term);
         // A clone must not open a lifeline. The leader would take it for the real member's, and so would not notice
         // when the real member exits.
-        if self.promise.lock().knows_end_of(term) || self.clones.is_clone() {
+        if self.promise.lock().has_declared_dead(term) || self.clone_detector.is_clone() {
             return None;
         }
-        Some(Followed { term, leader: Incarnation(leader), node: node.clone() })
+        Some(FollowedLeader { term, leader: Incarnation(leader), node: node.clone() })
     }
 
     /// Handles a FIN on the lifeline to the leader of `term`: cancels openraft's lease and sends `Event::LeaderDied`.
     /// Does nothing if this member is in quarantine or no longer follows that leader.
-    async fn leader_ended(&self, term: Term) {
+    async fn on_leader_exited(&self, term: Term) {
         let Some(raft) = self.raft.get() else { return };
-        let Some(leader) = self.followed().filter(|f| f.term == term).map(|f| f.leader) else { return };
+        let Some(leader) = self.followed_leader().filter(|f| f.term == term).map(|f| f.leader) else {
+            return;
+        };
         let now = clock::now();
-        if now < self.quarantine.until() || !self.promise.lock().see_end(term, now) {
+        if now < self.quarantine.until() || !self.promise.lock().record_leader_death(term, now) {
             return;
         }
         tracing::warn!(%term, %leader, "the owner's vipd has exited");
-        self.forget(leader);
+        self.forget_report_of(leader);
         // Cancel openraft's lease by faking a transfer from the dead leader to itself. The only effect is that openraft
         // permanently drops that leader's lease (openraft raft_core.rs, HandleTransferLeader). Naming this member as
         // the target would instead make it campaign unconditionally.
@@ -460,7 +478,7 @@ impl Shared {
     }
 
     /// Drops the last report of a member whose process has exited, so that nothing is handed over to that member.
-    fn forget(&self, whom: Incarnation) {
+    fn forget_report_of(&self, whom: Incarnation) {
         if let Some(node) = self.nodes().get(&whom) {
             self.reports.forget(&node.name);
         }
@@ -469,12 +487,12 @@ impl Shared {
     /// Quarantines this member because a leader that it believed dead has turned out to be alive. As in the quarantine
     /// at startup, the member grants no votes or pre-votes and does not campaign. The quarantine lasts for one lease
     /// plus the margin.
-    pub(super) fn was_wrong(self: &Arc<Self>, term: Term) {
+    pub(super) fn on_false_leader_death(self: &Arc<Self>, term: Term) {
         let Some(raft) = self.raft.get() else { return };
         tracing::warn!(%term, "the owner's vipd is running: only a connection to it has ended");
         raft.runtime_config().elect(false);
         let until = self.quarantine.begin();
-        runtime::spawn(quarantine::end(Arc::clone(self), until));
+        runtime::spawn(quarantine::enable_elections_after(Arc::clone(self), until));
     }
 
     /// Sleeps for the duration `after`, then requests votes repeatedly for up to [`CAMPAIGN_PERIOD`]. Gives up early if
@@ -490,9 +508,9 @@ impl Shared {
             let still = vote.is_ok_and(|v| v.committed && v.leader_id.term == term.0);
             let now = clock::now();
             let barred = now < self.quarantine.until()
-                || self.inclusion.removed_at().is_some()
-                || !self.copies.may_campaign();
-            if !still || now >= until || barred || self.promise.lock().ended_term(now) != term {
+                || self.own_membership.removed_at().is_some()
+                || !self.rollback_detector.may_campaign();
+            if !still || now >= until || barred || self.promise.lock().dead_leader_term(now) != term {
                 return;
             }
             if raft.trigger().elect(true).await.is_err() {
@@ -511,12 +529,12 @@ mod tests {
     fn retries_wait_only_within_a_term() {
         let [now, again, renew] = [100, 300, 45_000].map(Time::from_millis);
         let of = |term| (Term(term), again);
-        assert_eq!(due(Term(7), None, of(7)), again, "the lifeline failed or broke");
-        assert!(due(Term(8), None, of(7)) <= now, "the leader of term 7 has exited");
-        assert_eq!(due(Term(7), Some((Term(7), renew)), of(7)), renew);
-        assert_eq!(due(Term(7), Some((Term(7), now)), of(7)), again, "the renewal failed");
+        assert_eq!(next_open_time(Term(7), None, of(7)), again, "the lifeline failed or broke");
+        assert!(next_open_time(Term(8), None, of(7)) <= now, "the leader of term 7 has exited");
+        assert_eq!(next_open_time(Term(7), Some((Term(7), renew)), of(7)), renew);
+        assert_eq!(next_open_time(Term(7), Some((Term(7), now)), of(7)), again, "the renewal failed");
         assert!(
-            due(Term(8), Some((Term(7), renew)), of(7)) <= now,
+            next_open_time(Term(8), Some((Term(7), renew)), of(7)) <= now,
             "the open lifeline leads to the old leader"
         );
     }

@@ -12,12 +12,12 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::Shared;
-use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire, in_reach};
-use super::links::{CallError, Client};
-use super::types::{Node, Snapshot, TypeConfig, Vote};
+use super::SharedRaftState;
+use super::codec::{AppendOutcome, ProtoConvertible, SnapshotMessage, TransferAcceptance, is_term_plausible};
+use super::links::{PeerCallError, PeerRpcClient};
+use super::types::{MembershipNode, Snapshot, TypeConfig, Vote};
 use vipd_api::proto;
-use vipd_engine::decide::{Ballot, Event};
+use vipd_engine::decide::{Event, VoteJustification};
 use vipd_model::disk::{SLOW_SYNC, STALLED_SYNC};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Term};
@@ -32,67 +32,71 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// combined with a long lease would pile up requests at a slow member.
 const APPEND_REPEATS_MAX: u32 = 4;
 
-/// Makes a [`Network`] for each member.
-pub(super) struct Factory(pub(super) Arc<Shared>);
+/// Makes a [`RaftPeerNetwork`] for each member.
+pub(super) struct PeerNetworkFactory(pub(super) Arc<SharedRaftState>);
 
-impl RaftNetworkFactory<TypeConfig> for Factory {
-    type Network = Network;
+impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
+    type Network = RaftPeerNetwork;
 
-    async fn new_client(&mut self, target: u64, node: &Node) -> Network {
-        Network { shared: Arc::clone(&self.0), to: Incarnation(target), node: node.clone() }
+    async fn new_client(&mut self, target: u64, node: &MembershipNode) -> RaftPeerNetwork {
+        RaftPeerNetwork { shared: Arc::clone(&self.0), target: Incarnation(target), node: node.clone() }
     }
 }
 
 /// The connection to one incarnation of a member.
-pub(super) struct Network {
-    shared: Arc<Shared>,
-    to: Incarnation,
+pub(super) struct RaftPeerNetwork {
+    shared: Arc<SharedRaftState>,
+    target: Incarnation,
     /// The member's name and address at the time openraft created this connection.
-    node: Node,
+    node: MembershipNode,
 }
 
-type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type RaftRpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 fn unreachable(error: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
 /// Refuses an answer whose vote is too many terms ahead, because openraft would adopt that vote.
-fn check_term(mine: &Vote, theirs: &Vote) -> Rpc<()> {
+fn check_term(mine: &Vote, theirs: &Vote) -> RaftRpcResult<()> {
     let (own, term) = (mine.leader_id.term, theirs.leader_id.term);
-    if in_reach(own, term) {
+    if is_term_plausible(own, term) {
         Ok(())
     } else {
         Err(unreachable(format!("it answers with term {term} to {own}")))
     }
 }
 
-impl Network {
+impl RaftPeerNetwork {
     fn envelope(&self) -> Option<proto::Envelope> {
-        Some(self.shared.envelope(self.to))
+        Some(self.shared.envelope(self.target))
     }
 
     /// Builds a vote request. Fails while this member may not campaign.
-    fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
+    fn to_vote_request(
+        &self,
+        rpc: &VoteRequest<TypeConfig>,
+        pre_vote: bool,
+    ) -> RaftRpcResult<proto::VoteRequest> {
         let is_transfer = rpc.leadership_transfer_from.is_some();
         // openraft begins a transfer only once this member has the leader's whole log. A witness hands over so early that no
         // further append would tell us that we have caught up.
         if is_transfer {
             self.shared.on_caught_up();
         }
-        if !self.shared.copies.may_campaign() {
+        if !self.shared.rollback_detector.may_campaign() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
-        if self.shared.clones.is_clone() {
+        if self.shared.clone_detector.is_clone() {
             return Err(unreachable("this host is a clone of a member"));
         }
-        let ended = self
-            .shared
-            .as_voter(|voter| voter.may_campaign(is_transfer).then(|| voter.promise.ended_term(voter.now)));
+        let ended = self.shared.with_local_voter(|voter| {
+            voter.may_campaign(is_transfer).then(|| voter.promise.dead_leader_term(voter.now))
+        });
         let Some(Term(ended_term)) = ended else {
             return Err(unreachable("this member is bound to its leader, or in quarantine"));
         };
-        self.shared.contacts.note_campaign(pre_vote);
+        self.shared.contact_times.note_campaign(pre_vote);
         let request = rpc.to_proto().map_err(unreachable)?;
         Ok(proto::VoteRequest { envelope: self.envelope(), ended_term, ..request })
     }
@@ -100,15 +104,17 @@ impl Network {
     /// Checks whether a granted vote may be counted. While this member is still bound by its promise to a leader, the
     /// vote counts in only two cases: during a leadership transfer, or if both this member and the voter have seen that
     /// leader exit.
-    fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
-        self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
-        self.shared.compare_saved(answer.known);
-        if self.shared.copies.is_reverted() {
+    fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> RaftRpcResult<()> {
+        self.shared.rollback_detector.note_saved_count(self.target, answer.saved, || self.shared.nodes());
+        self.shared.check_for_rollback(answer.known);
+        if self.shared.rollback_detector.is_rolled_back() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
-        let ballot =
-            Ballot { is_transfer: rpc.leadership_transfer_from.is_some(), ended: Term(answer.ended_term) };
-        if answer.granted && !self.shared.as_voter(|voter| voter.is_free(ballot)) {
+        let ballot = VoteJustification {
+            is_transfer: rpc.leadership_transfer_from.is_some(),
+            dead_leader_term: Term(answer.ended_term),
+        };
+        if answer.granted && !self.shared.with_local_voter(|voter| voter.is_free_of_promise(ballot)) {
             return Err(unreachable("the voter has not seen the leader's end"));
         }
         Ok(())
@@ -121,13 +127,13 @@ impl Network {
         if rpc.entries.is_empty() {
             return Duration::ZERO;
         }
-        let sync = self.shared.reports.sync_time(&self.node.name);
+        let sync = self.shared.reports.disk_sync_time(&self.node.name);
         if sync < SLOW_SYNC { Duration::ZERO } else { sync.min(STALLED_SYNC) * 3 }
     }
 
     /// Sends an append, and waits up to `timeout` for the response.
     ///
-    /// The append is resent at the heartbeat rate, because openraft sends nothing else through this `Network` while it
+    /// The append is resent at the heartbeat rate, because openraft sends nothing else through this `RaftPeerNetwork` while it
     /// waits. Otherwise TCP would notice a lost packet only by its retransmission timer, which takes longer than a
     /// lease. The result comes from whichever attempt finishes first.
     async fn append_with_repeats(
@@ -135,7 +141,7 @@ impl Network {
         rpc: &AppendEntriesRequest<TypeConfig>,
         heartbeat: Duration,
         timeout: Duration,
-    ) -> Rpc<AppendResult<TypeConfig>> {
+    ) -> RaftRpcResult<AppendResult<TypeConfig>> {
         let interval = heartbeat.max(timeout / APPEND_REPEATS_MAX);
         let mut attempts = Vec::new();
         for _ in 0..=APPEND_REPEATS_MAX {
@@ -144,7 +150,7 @@ impl Network {
                 return result;
             }
         }
-        Err(unreachable(CallError::Timeout(timeout)))
+        Err(unreachable(PeerCallError::Timeout(timeout)))
     }
 
     /// Sends an append once. If the follower accepts it, the resulting lease is measured from the start of this
@@ -153,9 +159,9 @@ impl Network {
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
-    ) -> Rpc<AppendResult<TypeConfig>> {
+    ) -> RaftRpcResult<AppendResult<TypeConfig>> {
         let (vote, term) = (rpc.vote, Term(rpc.vote.leader_id.term));
-        if self.shared.contacts.is_silent_in(term) {
+        if self.shared.contact_times.are_heartbeats_paused(term) {
             return Err(unreachable("this leader has no lease, and lets the others elect"));
         }
         let mut request = rpc.to_proto().map_err(unreachable)?;
@@ -169,41 +175,42 @@ impl Network {
             ms => ms,
         };
         let granted = Duration::from_millis(granted);
-        self.shared.copies.hear_saved(self.to, response.saved, || self.shared.nodes());
-        let response = AppendAnswer::from_proto(response)
+        self.shared.rollback_detector.note_saved_count(self.target, response.saved, || self.shared.nodes());
+        let response = AppendOutcome::from_proto(response)
             .and_then(|answer| answer.into_result(rpc))
             .map_err(unreachable)?;
         if let Err(AppendError::HigherVote(theirs)) = &response {
             check_term(&vote, theirs)?;
         }
         if response.is_ok() {
-            self.shared.contacts.note_answer(self.to);
+            self.shared.contact_times.note_acknowledgement(self.target);
             // If the queue is full, the acknowledgement is lost. That only shortens the lease.
-            let _ = self.shared.events.try_send(Event::Acknowledged { from: self.to, term, sent, granted });
+            let _ =
+                self.shared.events.try_send(Event::Acknowledged { from: self.target, term, sent, granted });
         }
         Ok(response)
     }
 
     /// Makes one gRPC call to the member, and fails if it takes longer than `timeout`.
-    async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Rpc<T>
+    async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> RaftRpcResult<T>
     where
-        F: FnOnce(Client) -> Fut,
+        F: FnOnce(PeerRpcClient) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     {
-        // Look up the address for each call. It may have changed, and openraft keeps using the same `Network`.
-        let node = self.shared.node(self.to).unwrap_or_else(|| self.node.clone());
-        self.shared.links.call(&node.name, &node.peer, timeout, call).await.map_err(unreachable)
+        // Look up the address for each call. It may have changed, and openraft keeps using the same `RaftPeerNetwork`.
+        let node = self.shared.node(self.target).unwrap_or_else(|| self.node.clone());
+        self.shared.connections.call(&node.name, &node.peer, timeout, call).await.map_err(unreachable)
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Network {
+impl RaftNetworkV2<TypeConfig> for RaftPeerNetwork {
     type SnapshotData = Vec<u8>;
 
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendResult<TypeConfig>> {
+    ) -> RaftRpcResult<AppendResult<TypeConfig>> {
         let heartbeat = option.hard_ttl();
         let timeout = if mutant::on(Mutant::LateAcknowledgement) {
             heartbeat
@@ -217,12 +224,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<VoteResponse<TypeConfig>> {
+    ) -> RaftRpcResult<VoteResponse<TypeConfig>> {
         // This member has now voted for itself, and openraft has saved the vote. Stop acknowledging appends from
         // leaders of earlier terms.
         let term = Term(rpc.vote.leader_id.term);
-        self.shared.promise.lock().vote(term);
-        self.shared.contacts.note_vote_saved(term);
+        self.shared.promise.lock().record_vote(term);
+        self.shared.contact_times.note_vote_saved(term);
         let request = self.to_vote_request(&rpc, false)?;
         let timeout = if mutant::on(Mutant::LateVote) {
             option.hard_ttl()
@@ -240,15 +247,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<VoteResponse<TypeConfig>> {
+    ) -> RaftRpcResult<VoteResponse<TypeConfig>> {
         // Do not campaign while leading. openraft starts a campaign if a transfer has not completed within an election
         // timeout, but this leader is trying to step down. `decide/lead/handover.rs` tries the next target instead.
-        if self.shared.contacts.leads() {
+        if self.shared.contact_times.is_leader() {
             return Err(unreachable("this member is transferring its leadership"));
         }
         // Withhold the pre-vote to give another candidate time to win. This delays our own campaign, because a campaign
         // triggered by an election timeout always starts with a pre-vote.
-        if !self.shared.contacts.may_ask_for_election(self.shared.reports.sync_time(&self.node.name)) {
+        if !self.shared.contact_times.may_start_election(self.shared.reports.disk_sync_time(&self.node.name))
+        {
             return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
@@ -270,7 +278,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let failed = |e: String| StreamingError::Unreachable(Unreachable::from_string(e));
-        let push = SnapshotPush { vote: Some(vote), meta: snapshot.meta, data: snapshot.snapshot };
+        let push = SnapshotMessage { vote: Some(vote), meta: snapshot.meta, data: snapshot.snapshot };
         let mut request = push.to_proto().map_err(|e| failed(e.to_string()))?;
         request.envelope = self.envelope();
         let call = self.call(option.hard_ttl(), |mut c| async move { c.snapshot(request).await });
@@ -288,16 +296,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+    ) -> RaftRpcResult<TransferLeaderResponse<TypeConfig>> {
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
         let target = self.shared.node(Incarnation(*rpc.to_node_id()));
-        let sync = target.map_or_default(|node| self.shared.reports.sync_time(&node.name));
+        let sync = target.map_or_default(|node| self.shared.reports.disk_sync_time(&node.name));
         request.target_sync_ms = u32::try_from(sync.as_millis()).unwrap_or(u32::MAX);
         let response = self.call(option.hard_ttl(), |mut c| async move { c.transfer(request).await }).await?;
-        match TransferAnswer::from_proto(response).map_err(unreachable)? {
-            TransferAnswer::Accepted => Ok(Ok(())),
-            TransferAnswer::Refused(why) => Err(unreachable(why)),
+        match TransferAcceptance::from_proto(response).map_err(unreachable)? {
+            TransferAcceptance::Accepted => Ok(Ok(())),
+            TransferAcceptance::Refused(why) => Err(unreachable(why)),
         }
     }
 

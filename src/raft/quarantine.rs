@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::Shared;
+use super::SharedRaftState;
 use vipd_model::Time;
 use vipd_model::mutant::{self, Mutant};
 use vipd_runtime as runtime;
@@ -28,25 +28,25 @@ impl Quarantine {
         Time::from_nanos(self.until.load(Ordering::Relaxed))
     }
 
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         clock::now() < self.until()
     }
 
-    /// Sets the end of the quarantine. Elections stay off until [`end`] turns them on.
-    pub(super) fn set(&self, until: Time) {
+    /// Sets the end of the quarantine. Elections stay off until [`enable_elections_after`] turns them on.
+    pub(super) fn set_end(&self, until: Time) {
         self.until.store(until.as_nanos(), Ordering::Relaxed);
     }
 
     /// Starts a new quarantine now, and returns the time at which it expires.
     pub(super) fn begin(&self) -> Time {
         let until = clock::now() + self.length;
-        self.set(until);
+        self.set_end(until);
         until
     }
 }
 
 /// Waits for the quarantine to expire at the time `until`, then enables elections.
-pub(super) async fn end(shared: Arc<Shared>, until: Time) {
+pub(super) async fn enable_elections_after(shared: Arc<SharedRaftState>, until: Time) {
     if !mutant::on(Mutant::QuarantineCampaign) {
         runtime::sleep(until.since(clock::now())).await;
     }

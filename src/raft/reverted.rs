@@ -35,10 +35,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::join::{JoinError, JoinRefusals};
+use super::join::{ClusterJoinError, JoinRefusals};
 use super::store::StoreError;
-use super::types::Node;
-use super::{DataLoss, Shared};
+use super::types::MembershipNode;
+use super::{DataLossKind, SharedRaftState};
 use vipd_api::proto;
 use vipd_engine::decide::absent_after;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
@@ -48,31 +48,31 @@ use vipd_runtime as runtime;
 use vipd_runtime::clock;
 
 /// The explanation that a member with a rolled-back directory sends to the other members. It appears in `status`.
-pub(super) const OLDER_COPY: &str = "its data directory is an older copy of itself, from a backup or a disk snapshot; it does not vote, and starts over \
+pub(super) const OLDER_COPY_REASON: &str = "its data directory is an older copy of itself, from a backup or a disk snapshot; it does not vote, and starts over \
      with an empty one as soon as the others have a majority";
 
 /// The interval at which a member asks for permission to start over with an empty directory.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const START_OVER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for each request for permission to start over.
-const ASK_DEADLINE: Duration = Duration::from_secs(1);
+const START_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state used to detect that a data directory has been replaced by an older copy.
 #[derive(Default)]
-pub(super) struct Copies {
+pub(super) struct DataRollbackDetector {
     /// The highest count of saved changes that each incarnation has reported.
     saved_counts: Mutex<BTreeMap<Incarnation, u64>>,
-    own: watch::Sender<Directory>,
+    directory_state: watch::Sender<DataDirectoryState>,
 }
 
-impl Copies {
+impl DataRollbackDetector {
     /// Records how many saved changes an incarnation has reported. If the map is full, incarnations that are not in
     /// `members` are evicted.
-    pub(super) fn hear_saved(
+    pub(super) fn note_saved_count(
         &self,
         of: Incarnation,
         saved: u64,
-        members: impl FnOnce() -> BTreeMap<Incarnation, Node>,
+        members: impl FnOnce() -> BTreeMap<Incarnation, MembershipNode>,
     ) {
         if saved == 0 {
             return;
@@ -95,8 +95,8 @@ impl Copies {
     /// Marks this directory as an older copy if `known` exceeds `saved`. `saved` is our current count of saved changes,
     /// and `known` is the highest count that a peer has received from us. Returns true if the directory was newly
     /// marked.
-    fn compare(&self, saved: u64, known: u64, has_permit: impl FnOnce() -> bool) -> bool {
-        if known <= saved || self.is_reverted() || mutant::on(Mutant::OlderCopy) {
+    fn detect_rollback(&self, saved: u64, known: u64, has_permit: impl FnOnce() -> bool) -> bool {
+        if known <= saved || self.is_rolled_back() || mutant::on(Mutant::OlderCopy) {
             return false;
         }
         // Ignore the peer's count while we hold a permit. Otherwise one false message could depose a valid leader.
@@ -108,7 +108,7 @@ impl Copies {
             );
             return false;
         }
-        self.set(Directory::OlderCopy);
+        self.set_directory_state(DataDirectoryState::OlderCopy);
         tracing::error!(
             saved,
             known,
@@ -120,29 +120,32 @@ impl Copies {
     }
 
     /// Whether this member's directory is known to be an older copy.
-    pub(super) fn is_reverted(&self) -> bool {
-        matches!(*self.own.borrow(), Directory::OlderCopy | Directory::Abandoned)
+    pub(super) fn is_rolled_back(&self) -> bool {
+        matches!(
+            *self.directory_state.borrow(),
+            DataDirectoryState::OlderCopy | DataDirectoryState::Abandoned
+        )
     }
 
     /// An older copy must not lead, because it would undo the entries that it lacks.
     pub(super) fn may_campaign(&self) -> bool {
-        *self.own.borrow() == Directory::Current
+        *self.directory_state.borrow() == DataDirectoryState::Current
     }
 
     /// Takes this member out of Raft, and makes its process restart.
-    pub(super) fn restart(&self) {
-        self.set(Directory::Abandoned);
+    pub(super) fn abandon_and_restart(&self) {
+        self.set_directory_state(DataDirectoryState::Abandoned);
     }
 
-    fn set(&self, directory: Directory) {
-        self.own.send_replace(directory);
+    fn set_directory_state(&self, directory: DataDirectoryState) {
+        self.directory_state.send_replace(directory);
     }
 
     /// Waits until this member has abandoned its data directory.
-    pub(super) fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut directory = self.own.subscribe();
+    pub(super) fn wait_until_abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut directory = self.directory_state.subscribe();
         async move {
-            if directory.wait_for(|directory| *directory == Directory::Abandoned).await.is_err() {
+            if directory.wait_for(|directory| *directory == DataDirectoryState::Abandoned).await.is_err() {
                 pending().await
             }
         }
@@ -151,7 +154,7 @@ impl Copies {
 
 /// The state of this member's own directory, as far as it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Directory {
+enum DataDirectoryState {
     #[default]
     Current,
     /// The directory was rolled back, and lacks changes that this member had saved.
@@ -162,12 +165,12 @@ enum Directory {
     Abandoned,
 }
 
-impl Shared {
+impl SharedRaftState {
     /// Checks whether our data directory has been rolled back. `known` is the highest count of saved changes that a
     /// peer has received from us.
-    pub(super) fn compare_saved(&self, known: u64) {
+    pub(super) fn check_for_rollback(&self, known: u64) {
         let has_permit = || self.gate.current().is_some_and(|permit| clock::now() < permit.deadline());
-        if self.copies.compare(self.store.saved_changes(), known, has_permit) {
+        if self.rollback_detector.detect_rollback(self.store.saved_changes(), known, has_permit) {
             self.update_elections();
         }
     }
@@ -180,8 +183,8 @@ impl Shared {
     }
 
     pub(super) fn on_caught_up(&self) {
-        if *self.copies.own.borrow() == Directory::Resumed {
-            self.copies.set(Directory::Current);
+        if *self.rollback_detector.directory_state.borrow() == DataDirectoryState::Resumed {
+            self.rollback_detector.set_directory_state(DataDirectoryState::Current);
             self.update_elections();
         }
     }
@@ -190,10 +193,10 @@ impl Shared {
     pub(super) fn note_lost_data(&self, request: &proto::JoinRequest) {
         let (nodes, id) = (self.nodes(), Incarnation(request.incarnation));
         let listed = nodes.iter().find(|(_, node)| node.name == request.member);
-        let loss = if request.reverted { DataLoss::Restored } else { DataLoss::Emptied };
+        let loss = if request.reverted { DataLossKind::Restored } else { DataLossKind::Emptied };
         if let Some((listed, _)) = listed
             && nodes.contains_key(&id) == request.reverted
-            && self.is_of_this_group(request).is_ok()
+            && self.check_same_cluster(request).is_ok()
         {
             self.lost_data.note(if request.reverted { id } else { *listed }, loss, clock::now());
         }
@@ -201,18 +204,21 @@ impl Shared {
 }
 
 /// Returns true if the voters that still have their data are all present, and are no majority.
-pub(super) fn are_copies_needed(shared: &Shared, request: &proto::JoinRequest) -> bool {
+pub(super) fn are_older_copies_needed(shared: &SharedRaftState, request: &proto::JoinRequest) -> bool {
     let Some(raft) = shared.raft.get() else { return false };
-    if shared.is_of_this_group(request).is_err() || !shared.copies.may_campaign() || !shared.is_voter() {
+    if shared.check_same_cluster(request).is_err()
+        || !shared.rollback_detector.may_campaign()
+        || !shared.is_voter()
+    {
         return false;
     }
     let now = clock::now();
     let (lost, heard) =
-        (shared.lost_data.recent(now, &shared.nodes()), shared.reports.heard().borrow().clone());
+        (shared.lost_data.recent(now, &shared.nodes()), shared.reports.watch_received().borrow().clone());
     let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
-    let mut intact = BTreeSet::from([shared.me]);
+    let mut intact = BTreeSet::from([shared.incarnation]);
     for (id, node) in
-        shared.others().into_iter().filter(|(id, _)| voters.iter().any(|set| set.contains(&id.0)))
+        shared.other_nodes().into_iter().filter(|(id, _)| voters.iter().any(|set| set.contains(&id.0)))
     {
         let Ok(name) = node.name.parse() else { return false };
         if lost.contains_key(&name) {
@@ -231,27 +237,33 @@ fn is_majority(voters: &[BTreeSet<u64>], is_present: impl Fn(Incarnation) -> boo
 }
 
 /// Returns true if a majority answers this leader, not counting the `old` directories.
-pub(super) fn has_majority_without_old(shared: &Shared, old: &BTreeSet<Incarnation>) -> bool {
+pub(super) fn has_majority_without_old(shared: &SharedRaftState, old: &BTreeSet<Incarnation>) -> bool {
     let Some(raft) = shared.raft.get() else { return false };
     let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
     // `absent_after` expects the maximum election timeout, which equals the lease duration.
     let patience = absent_after(Duration::from_millis(shared.lease_ms));
     let now = clock::now();
     is_majority(&voters, |id| {
-        let answers = shared.contacts.last_answer(id).is_some_and(|answered| now.since(answered) < patience);
-        !old.contains(&id) && (id == shared.me || answers)
+        let answers = shared
+            .contact_times
+            .last_acknowledged_at(id)
+            .is_some_and(|answered| now.since(answered) < patience);
+        !old.contains(&id) && (id == shared.incarnation || answers)
     })
 }
 
 /// Runs on the leader, and decides whether a member may abandon its rolled-back data directory. This is allowed only if
 /// the other members form a majority without that member. Otherwise the abandoned log might hold the last copy of an
 /// entry.
-pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) -> Result<(), JoinError> {
-    shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
-    shared.is_of_this_group(request)?;
+pub(super) fn allow_start_over(
+    shared: &SharedRaftState,
+    request: &proto::JoinRequest,
+) -> Result<(), ClusterJoinError> {
+    shared.raft.get().filter(|raft| raft.is_leader()).ok_or(ClusterJoinError::NotLeader)?;
+    shared.check_same_cluster(request)?;
     let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
     if !has_majority_without_old(shared, &[old].into()) {
-        return Err(JoinError::NoMajorityWithout(name));
+        return Err(ClusterJoinError::NoMajorityWithout(name));
     }
     tracing::warn!(
         member = %name,
@@ -261,39 +273,42 @@ pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) ->
     );
     // Let the new incarnation join without the usual wait for the old one to fall silent. The member itself has told us
     // that it no longer uses the old directory.
-    shared.contacts.forget_answer(old);
+    shared.contact_times.forget_acknowledgement(old);
     Ok(())
 }
 
 /// Whenever this directory turns out to be an older copy, asks the other members what to do.
-pub(super) async fn start_over(shared: Arc<Shared>) {
-    let mut directory = shared.copies.own.subscribe();
+pub(super) async fn recover_from_rollback(shared: Arc<SharedRaftState>) {
+    let mut directory = shared.rollback_detector.directory_state.subscribe();
     let mut refusals = JoinRefusals::default();
-    while directory.wait_for(|directory| *directory == Directory::OlderCopy).await.is_ok() {
-        for (name, address) in shared.askable() {
+    while directory.wait_for(|directory| *directory == DataDirectoryState::OlderCopy).await.is_ok() {
+        for (name, address) in shared.known_peers() {
             let request = shared.join_request(true);
             let call = shared
-                .links
-                .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
+                .connections
+                .call(&name, &address, START_OVER_TIMEOUT, |mut c| async move { c.join(request).await });
             let Ok(mut answer) = call.await else { continue };
-            match obey(&shared, &answer).await {
+            match apply_join_response(&shared, &answer).await {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(error) => answer.reason = error.to_string(),
             }
-            if let Some(why) = refusals.news(&address, &answer) {
+            if let Some(why) = refusals.record_response(&address, &answer) {
                 tracing::warn!(by = %address, "this member cannot start over yet: {why}");
             }
         }
-        runtime::sleep(ASK_INTERVAL).await;
+        runtime::sleep(START_OVER_INTERVAL).await;
     }
 }
 
 /// Returns false if `answer` is a refusal.
-async fn obey(shared: &Shared, answer: &proto::JoinResponse) -> Result<bool, StoreError> {
+async fn apply_join_response(
+    shared: &SharedRaftState,
+    answer: &proto::JoinResponse,
+) -> Result<bool, StoreError> {
     if answer.start_over {
         shared.store.abandon()?;
-        shared.copies.restart();
+        shared.rollback_detector.abandon_and_restart();
     } else if let Some(known) = answer.resume_after {
         // Otherwise the next message would reveal the older copy again.
         shared.store.raise_saved_changes(known).await?;
@@ -301,7 +316,7 @@ async fn obey(shared: &Shared, answer: &proto::JoinResponse) -> Result<bool, Sto
             "the other members can have no majority without this one, so it votes with its older data, and catches up from the \
              next owner. Check vipctl status for changes that only the restored members knew"
         );
-        shared.copies.set(Directory::Resumed);
+        shared.rollback_detector.set_directory_state(DataDirectoryState::Resumed);
     } else {
         return Ok(false);
     }

@@ -15,23 +15,25 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use vipd_model::Time;
-use vipd_runtime::Elapsed;
-use vipd_runtime::simulated::{Host, JoinHandle, Sleep, nanos, random_u64, sleep_from_now, slewed_now};
+use vipd_runtime::TimeoutElapsed;
+use vipd_runtime::simulated::{
+    SimulatedHost, SimulatedJoinHandle, SimulatedSleep, nanos, random_u64, sleep_from_now, slewed_now,
+};
 
 /// The runtime that openraft uses: the simulated one, on the slewed clock of the current member, as with tokio.
 #[derive(Debug)]
-pub enum Runtime {}
+pub enum SimulatedRaftRuntime {}
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for SimulatedRaftRuntime {
     type JoinError = Infallible;
-    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
-    type Sleep = Sleep;
-    type Instant = Moment;
+    type JoinHandle<T: OptionalSend + 'static> = SimulatedJoinHandle<T>;
+    type Sleep = SimulatedSleep;
+    type Instant = SimulatedInstant;
     type TimeoutError = &'static str;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = SimulatedTimeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = TokioMpsc;
-    type Watch = watch::OrderedWatch;
+    type Watch = watch::OrderedWatchChannel;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -40,22 +42,28 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        JoinHandle::spawn(Host::current(), future)
+        SimulatedJoinHandle::spawn(SimulatedHost::current(), future)
     }
 
-    fn sleep(duration: Duration) -> Sleep {
+    fn sleep(duration: Duration) -> SimulatedSleep {
         sleep_from_now(duration)
     }
 
-    fn sleep_until(deadline: Moment) -> Sleep {
+    fn sleep_until(deadline: SimulatedInstant) -> SimulatedSleep {
         Self::sleep(deadline.0.since(slewed_now()))
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Timeout<F> {
-        Timeout { limit: Self::sleep(duration), work: Box::pin(future) }
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> SimulatedTimeout<F> {
+        SimulatedTimeout { limit: Self::sleep(duration), work: Box::pin(future) }
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Moment, future: F) -> Timeout<F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: SimulatedInstant,
+        future: F,
+    ) -> SimulatedTimeout<F> {
         Self::timeout(deadline.0.since(slewed_now()), future)
     }
 
@@ -90,64 +98,64 @@ impl AsyncRuntime for Runtime {
 
 /// A future with a time limit.
 #[derive(Debug)]
-pub struct Timeout<F> {
-    limit: Sleep,
+pub struct SimulatedTimeout<F> {
+    limit: SimulatedSleep,
     work: Pin<Box<F>>,
 }
 
-impl<F: Future> Future for Timeout<F> {
+impl<F: Future> Future for SimulatedTimeout<F> {
     type Output = Result<F::Output, &'static str>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { limit, work } = &mut *self;
-        limit.poll_limit(work.as_mut(), cx).map_err(|Elapsed| "the time limit has passed")
+        limit.poll_limit(work.as_mut(), cx).map_err(|TimeoutElapsed| "the time limit has passed")
     }
 }
 
 /// A moment on the current member's slewed clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(Time);
+pub struct SimulatedInstant(Time);
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for SimulatedInstant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.0)
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for SimulatedInstant {
     type Output = Self;
     fn add(self, rhs: Duration) -> Self {
         Self(self.0 + rhs)
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for SimulatedInstant {
     fn add_assign(&mut self, rhs: Duration) {
         *self = *self + rhs;
     }
 }
 
-impl Sub<Duration> for Moment {
+impl Sub<Duration> for SimulatedInstant {
     type Output = Self;
     fn sub(self, rhs: Duration) -> Self {
         Self(Time::from_nanos(self.0.as_nanos().saturating_sub(nanos(rhs))))
     }
 }
 
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for SimulatedInstant {
     fn sub_assign(&mut self, rhs: Duration) {
         *self = *self - rhs;
     }
 }
 
-impl Sub<Moment> for Moment {
+impl Sub<SimulatedInstant> for SimulatedInstant {
     type Output = Duration;
-    fn sub(self, rhs: Moment) -> Duration {
+    fn sub(self, rhs: SimulatedInstant) -> Duration {
         self.0.since(rhs.0)
     }
 }
 
-impl openraft_rt::Instant for Moment {
+impl openraft_rt::Instant for SimulatedInstant {
     fn now() -> Self {
         Self(slewed_now())
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 
-use super::Shared;
+use super::SharedRaftState;
 use super::types::TypeConfig;
 use vipd_engine::decide::timing::LONGEST_TRANSFER;
 use vipd_runtime as runtime;
@@ -22,12 +22,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Resubmits the transfer request to openraft until the log is synced. Retrying is safe, because a retry is equivalent
 /// to a request that was delayed in the network. openraft ignores requests from past terms, and the old leader never
 /// opens another permit in the term of the transfer.
-pub(super) async fn retry_until_synced(shared: Arc<Shared>, request: TransferLeaderRequest<TypeConfig>) {
+pub(super) async fn retry_until_synced(
+    shared: Arc<SharedRaftState>,
+    request: TransferLeaderRequest<TypeConfig>,
+) {
     let Some(raft) = shared.raft.get() else { return };
     let deadline = clock::now() + LONGEST_TRANSFER;
     loop {
         runtime::sleep(RETRY_PAUSE).await;
-        if clock::now() >= deadline || shared.quarantine.is_on() || shared.inclusion.removed_at().is_some() {
+        if clock::now() >= deadline
+            || shared.quarantine.is_active()
+            || shared.own_membership.removed_at().is_some()
+        {
             return;
         }
         let answer = raft.handle_transfer_leader(request.clone()).await;

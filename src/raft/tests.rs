@@ -4,15 +4,15 @@ use openraft::EntryPayload;
 use openraft::storage::IOFlushed;
 use openraft::type_config::TypeConfigExt as _;
 
-use super::store::Store;
+use super::store::RaftStore;
 use super::*;
-use vipd_transport::tls::Transport;
+use vipd_transport::tls::ClusterTransport;
 
 /// Returns az-a, a member of a group of two, and its temporary directory.
 pub(super) fn starting(
-    dial: Arc<dyn Dial>,
+    dial: Arc<dyn PeerDialer>,
     events: mpsc::Sender<Event>,
-) -> (Starting<Store>, tempfile::TempDir) {
+) -> (StartingConsensus<RaftStore>, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let text = format!(
         "cluster = \"edge\"\nmember = \"az-a\"\ndata_dir = \"{}\"\n[peer]\nlisten = \"10.0.1.10:7400\"\n\
@@ -24,17 +24,17 @@ pub(super) fn starting(
     );
     let config = Config::parse(text.as_bytes(), "test", None).unwrap();
     let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
-    let store = Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
+    let store = RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
     let gate = Arc::new(Gate::new(config.timing.margin()));
-    (Starting::new(&config, store, dial, gate, events).unwrap(), dir)
+    (StartingConsensus::new(&config, store, dial, gate, events).unwrap(), dir)
 }
 
 /// FENCING.md relies on these settings. The test catches a new version of openraft that changes their defaults.
 #[tokio::test]
 async fn openraft_has_the_fences_settings() {
     let (events, _) = mpsc::channel(1);
-    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
-    let set = settings(&starting.shared, &starting.timing, SNAPSHOT_EVERY).unwrap();
+    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+    let set = build_raft_config(&starting.shared, &starting.timing, ENTRIES_PER_SNAPSHOT).unwrap();
     assert_eq!(set.enable_leader_restore, Some(false), "hole 2");
     assert!(!set.enable_elect, "hole 2: the quarantine turns it on");
     assert_eq!(
@@ -50,11 +50,12 @@ async fn openraft_has_the_fences_settings() {
 #[tokio::test]
 async fn hello_reports_founded_before_raft_starts() {
     let (events, _) = mpsc::channel(1);
-    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
-    assert!(!starting.shared.hello().founded);
+    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+    assert!(!starting.shared.hello_response().founded);
     let (saved, is_saved) = types::TypeConfig::oneshot();
-    let first = types::Entry { log_id: types::LogId::new_term_index(1, 0), payload: EntryPayload::Blank };
+    let first =
+        types::RaftLogEntry { log_id: types::LogId::new_term_index(1, 0), payload: EntryPayload::Blank };
     starting.log.clone().append([first], IOFlushed::signal(saved)).await.unwrap();
     is_saved.await.unwrap().unwrap();
-    assert!(starting.shared.hello().founded);
+    assert!(starting.shared.hello_response().founded);
 }

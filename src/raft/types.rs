@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use vipd_engine::ledger::Command;
-use vipd_model::{Member, USUAL_PRIORITY};
+use vipd_engine::ledger::LedgerCommand;
+use vipd_model::{MemberDescription, USUAL_PRIORITY};
 
-type Runtime = cfg_select! {
-    vipd_sim => { super::simulated::Runtime }
+type RaftAsyncRuntime = cfg_select! {
+    vipd_sim => { super::simulated::SimulatedRaftRuntime }
     _ => { openraft_rt_tokio::TokioRuntime }
 };
 
@@ -16,19 +16,19 @@ openraft::declare_raft_types!(
     /// `leader_id_std` guarantees at most one leader per term, so the term alone is a sufficient fencing token
     /// (FENCING.md, hole 1). openraft's default would allow several leaders in one term.
     pub TypeConfig:
-        D = Command,
+        D = LedgerCommand,
         R = (),
         NodeId = u64,
-        Node = Node,
+        Node = MembershipNode,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = Runtime,
+        AsyncRuntime = RaftAsyncRuntime,
 );
 
 /// The record of one incarnation of a member in the Raft membership. The fields after `peer` have defaults, because
 /// memberships written by early versions lack them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Node {
+pub struct MembershipNode {
     pub name: String,
     /// The address of the member's Raft port, `host:port`.
     pub peer: String,
@@ -42,10 +42,10 @@ pub struct Node {
     pub witness: bool,
 }
 
-impl Node {
-    /// Converts this node to a `Member`. Returns `None` if its name is invalid.
-    pub fn member(&self) -> Option<Member> {
-        Some(Member {
+impl MembershipNode {
+    /// Converts this node to a `MemberDescription`. Returns `None` if its name is invalid.
+    pub fn member(&self) -> Option<MemberDescription> {
+        Some(MemberDescription {
             name: self.name.parse().ok()?,
             peer: self.peer.clone(),
             admin: self.admin.clone(),
@@ -56,8 +56,8 @@ impl Node {
     }
 }
 
-impl From<&Member> for Node {
-    fn from(member: &Member) -> Self {
+impl From<&MemberDescription> for MembershipNode {
+    fn from(member: &MemberDescription) -> Self {
         Self {
             name: member.name.to_string(),
             peer: member.peer.clone(),
@@ -69,7 +69,7 @@ impl From<&Member> for Node {
     }
 }
 
-impl fmt::Display for Node {
+impl fmt::Display for MembershipNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.name, self.peer)
     }
@@ -81,9 +81,9 @@ pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// The term and the candidate in a [`Vote`].
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
-pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-/// The sets of voters and learners, with the `Node` record of each.
-pub type Membership = openraft::Membership<u64, Node>;
+pub type RaftLogEntry = openraft::alias::EntryOf<TypeConfig>;
+/// The sets of voters and learners, with the `MembershipNode` record of each.
+pub type Membership = openraft::Membership<u64, MembershipNode>;
 /// A membership, with the id of the log entry that introduced it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// The position and the membership of a snapshot.

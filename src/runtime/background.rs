@@ -10,7 +10,7 @@ use thread_priority::{
     NormalThreadSchedulePolicy, ThreadPriority, ThreadPriorityValue, ThreadSchedulePolicy,
 };
 
-pub use self::worker::Worker;
+pub use self::worker::BackgroundWorker;
 
 /// The value on the scale of `thread_priority` that stands for a nice value of 0.
 const ORDINARY_PRIORITY: u8 = 47;

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Time, WallMs};
 
-/// The clocks of clock_gettime(2) from which a [`Clock`] is made.
+/// The clocks of clock_gettime(2) from which a [`LeaseClock`] is made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KernelClock {
     /// `CLOCK_MONOTONIC_RAW` runs at the hardware's rate, and stops during a suspension.
@@ -24,14 +24,14 @@ pub enum KernelClock {
 ///
 /// Each method takes `read`, which returns a kernel clock's time in nanoseconds.
 #[derive(Debug)]
-pub struct Clock {
+pub struct LeaseClock {
     /// Makes this clock start at `CLOCK_BOOTTIME`. In a time namespace, the sum could otherwise be negative.
     offset: i64,
     /// The highest result of [`suspended_at_least`] so far.
     suspended: AtomicI64,
 }
 
-impl Clock {
+impl LeaseClock {
     pub fn new(read: impl Fn(KernelClock) -> i64) -> Self {
         let raw = read(KernelClock::Raw);
         let offset = read(KernelClock::Monotonic).saturating_sub(raw);
@@ -62,10 +62,11 @@ fn suspended_at_least(read: impl Fn(KernelClock) -> i64) -> i64 {
     boottime.saturating_sub(read(KernelClock::Monotonic))
 }
 
-/// Returns the time on this process's [`Clock`].
+/// Returns the time on this process's [`LeaseClock`].
 #[cfg(not(vipd_sim))]
 pub fn now() -> Time {
-    static CLOCK: std::sync::LazyLock<Clock> = std::sync::LazyLock::new(|| Clock::new(KernelClock::read));
+    static CLOCK: std::sync::LazyLock<LeaseClock> =
+        std::sync::LazyLock::new(|| LeaseClock::new(KernelClock::read));
     CLOCK.now(KernelClock::read)
 }
 
@@ -102,7 +103,7 @@ pub fn now() -> Time {
 /// Returns the wall-clock time of the current simulated member.
 #[cfg(vipd_sim)]
 pub fn wall() -> WallMs {
-    crate::simulated::Host::with_current(|host| host.wall()).unwrap_or(WallMs(0))
+    crate::simulated::SimulatedHost::with_current(|host| host.wall()).unwrap_or(WallMs(0))
 }
 
 #[cfg(all(test, not(vipd_sim)))]
@@ -110,7 +111,7 @@ mod tests {
     use std::cell::Cell;
     use std::time::Duration;
 
-    use super::{Clock, KernelClock};
+    use super::{KernelClock, LeaseClock};
 
     const SECOND: i64 = 1_000_000_000;
 
@@ -152,7 +153,7 @@ mod tests {
             let kernel = Kernel { slew_percent, ..Kernel::default() };
             let read = |id| kernel.read(id);
             kernel.run(100 * SECOND);
-            let clock = Clock::new(read);
+            let clock = LeaseClock::new(read);
             let began = clock.now(read);
             kernel.run(10 * SECOND);
             assert_eq!(clock.now(read).since(began), Duration::from_secs(10));
@@ -168,7 +169,7 @@ mod tests {
             for interrupted_read in 0..3 {
                 let kernel = Kernel { slew_percent: 8, ..Kernel::default() };
                 let read = |id| kernel.read(id);
-                let clock = Clock::new(read);
+                let clock = LeaseClock::new(read);
                 kernel.suspend(30 * SECOND);
                 let before = clock.now(read).as_nanos();
 
@@ -194,7 +195,7 @@ mod tests {
         kernel.raw.set(-5 * SECOND);
         kernel.monotonic.set(2 * SECOND);
         kernel.suspended.set(-2 * SECOND);
-        let clock = Clock::new(read);
+        let clock = LeaseClock::new(read);
         kernel.run(SECOND);
         assert_eq!(clock.now(read), vipd_model::Time::from_millis(1_000));
     }

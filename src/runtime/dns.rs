@@ -31,26 +31,26 @@ const FAILURE_MEMORY: Duration = Duration::from_mins(1);
 
 /// The state of each name. The table stays small, because names come only from the configuration, the membership and
 /// the environment.
-static NAMES: Mutex<BTreeMap<String, Entry>> = Mutex::new(BTreeMap::new());
+static NAMES: Mutex<BTreeMap<String, DnsCacheEntry>> = Mutex::new(BTreeMap::new());
 
 /// A name that does not resolve.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the name {name} does not resolve in DNS ({cause})")]
-pub struct Unresolved {
+pub struct DnsLookupError {
     pub name: String,
     pub cause: String,
     /// Whether the addresses of an earlier lookup are still in use.
     pub has_addresses: bool,
 }
 
-impl Unresolved {
+impl DnsLookupError {
     fn new(name: &str, cause: &str) -> Self {
         Self { name: name.to_owned(), cause: cause.to_owned(), has_addresses: false }
     }
 }
 
 /// Resolves `host`, a name or an IP address. If the lookup fails, returns the addresses of the last successful one.
-pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, Unresolved> {
+pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, DnsLookupError> {
     match host.parse() {
         Ok(address) => Ok(vec![address]),
         Err(_) => lookup_by(host, ask_system).await,
@@ -58,19 +58,19 @@ pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, Unresolved> {
 }
 
 /// Like [`lookup`], but takes `host:port`.
-pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolved> {
+pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, DnsLookupError> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
     let HostPort { host, port } =
-        HostPort::parse(address).ok_or_else(|| Unresolved::new(address, "it has no port"))?;
+        HostPort::parse(address).ok_or_else(|| DnsLookupError::new(address, "it has no port"))?;
     Ok(lookup(&host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
 /// Returns the names whose last lookup failed recently, including those that still have cached addresses.
-pub fn failures() -> Vec<Unresolved> {
+pub fn failures() -> Vec<DnsLookupError> {
     let mut names = NAMES.lock();
-    let failure = |(name, entry): (&String, &mut Entry)| {
+    let failure = |(name, entry): (&String, &mut DnsCacheEntry)| {
         entry.fail_if_overdue(name);
         let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
         if is_recent || entry.pending.is_some() { entry.failure.clone() } else { None }
@@ -78,7 +78,7 @@ pub fn failures() -> Vec<Unresolved> {
     names.iter_mut().filter_map(failure).collect()
 }
 
-fn with_entry<T>(name: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+fn with_entry<T>(name: &str, change: impl FnOnce(&mut DnsCacheEntry) -> T) -> T {
     change(NAMES.lock().entry(name.to_owned()).or_default())
 }
 
@@ -89,13 +89,13 @@ fn ask_system(name: &str) -> io::Result<Vec<IpAddr>> {
 async fn lookup_by(
     name: &str,
     ask: impl FnOnce(&str) -> io::Result<Vec<IpAddr>> + Send + 'static,
-) -> Result<Vec<IpAddr>, Unresolved> {
+) -> Result<Vec<IpAddr>, DnsLookupError> {
     let (pending, earlier) = with_entry(name, |entry| {
         entry.start(name, ask);
         entry.fail_if_overdue(name);
         (entry.pending.clone(), entry.result())
     });
-    if let Some(Pending { started, mut end }) = pending {
+    if let Some(PendingDnsLookup { started, mut end }) = pending {
         if earlier.is_some() {
             let left = FRESH_ANSWER_TIMEOUT.saturating_sub(started.elapsed());
             let _ = tokio::time::timeout(left, end.changed()).await;
@@ -103,30 +103,30 @@ async fn lookup_by(
             let _ = end.changed().await;
         }
     }
-    let aborted = || Unresolved::new(name, "the lookup was aborted");
+    let aborted = || DnsLookupError::new(name, "the lookup was aborted");
     with_entry(name, |entry| entry.result()).unwrap_or_else(|| Err(aborted()))
 }
 
 #[derive(Default)]
-struct Entry {
+struct DnsCacheEntry {
     /// The addresses from the last successful lookup.
     addresses: Vec<IpAddr>,
-    failure: Option<Unresolved>,
+    failure: Option<DnsLookupError>,
     /// When the last lookup ended.
     ended: Option<Instant>,
-    pending: Option<Pending>,
+    pending: Option<PendingDnsLookup>,
 }
 
 #[derive(Clone)]
-struct Pending {
+struct PendingDnsLookup {
     started: Instant,
     /// A channel that closes when the lookup finishes.
     end: watch::Receiver<()>,
 }
 
-impl Entry {
+impl DnsCacheEntry {
     /// Returns the cached addresses, or else the last error. `None` until the first lookup has finished or is overdue.
-    fn result(&self) -> Option<Result<Vec<IpAddr>, Unresolved>> {
+    fn result(&self) -> Option<Result<Vec<IpAddr>, DnsLookupError>> {
         if self.addresses.is_empty() {
             self.failure.clone().map(Err)
         } else {
@@ -148,7 +148,7 @@ impl Entry {
             drop(running);
         });
         match thread {
-            Ok(_) => self.pending = Some(Pending { started: Instant::now(), end }),
+            Ok(_) => self.pending = Some(PendingDnsLookup { started: Instant::now(), end }),
             Err(error) => self.finish(name, Err(error)),
         }
     }
@@ -181,7 +181,7 @@ impl Entry {
     /// Records a failed lookup. Of several consecutive failures, only the first is logged.
     fn fail(&mut self, name: &str, cause: &str) {
         let failure =
-            Unresolved { has_addresses: !self.addresses.is_empty(), ..Unresolved::new(name, cause) };
+            DnsLookupError { has_addresses: !self.addresses.is_empty(), ..DnsLookupError::new(name, cause) };
         if self.failure.is_none() {
             let effect = if self.addresses.is_empty() {
                 "vipd cannot connect to it"

@@ -81,7 +81,7 @@ mod armed {
     static HITS: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
 
     #[derive(Clone, Copy)]
-    enum Action {
+    enum InjectedFault {
         Pause,
         Delay(Duration),
         Stall,
@@ -92,7 +92,7 @@ mod armed {
     }
 
     /// The action for this hit of the place, if there is one.
-    fn armed(name: &'static str) -> Option<Action> {
+    fn armed(name: &'static str) -> Option<InjectedFault> {
         let text = std::fs::read_to_string(DIR.as_ref()?.join(name)).ok();
         let mut hits = HITS.lock();
         let Some(text) = text else {
@@ -111,14 +111,14 @@ mod armed {
         };
         let ms = |ms: u32| Duration::from_millis(ms.into());
         let action = match (word, number) {
-            ("pause", None) => Action::Pause,
-            ("delay", Some(n)) => Action::Delay(ms(n)),
-            ("stall", None) => Action::Stall,
-            ("stall", Some(n)) => Action::StallFor(ms(n)),
-            ("error", None) => Action::Error(rustix::io::Errno::IO.raw_os_error()),
-            ("error", Some(n)) => Action::Error(i32::try_from(n).unwrap_or(i32::MAX)),
-            ("panic", None) => Action::Panic,
-            ("abort", None) => Action::Abort,
+            ("pause", None) => InjectedFault::Pause,
+            ("delay", Some(n)) => InjectedFault::Delay(ms(n)),
+            ("stall", None) => InjectedFault::Stall,
+            ("stall", Some(n)) => InjectedFault::StallFor(ms(n)),
+            ("error", None) => InjectedFault::Error(rustix::io::Errno::IO.raw_os_error()),
+            ("error", Some(n)) => InjectedFault::Error(i32::try_from(n).unwrap_or(i32::MAX)),
+            ("panic", None) => InjectedFault::Panic,
+            ("abort", None) => InjectedFault::Abort,
             _ => wrong(name, &format!("cannot do {words:?}")),
         };
         if at.unwrap_or_else(|| wrong(name, &format!("{text:?} names no hit"))) != *count {
@@ -151,9 +151,9 @@ mod armed {
         std::process::abort()
     }
 
-    fn at_once(name: &str, action: Action) -> Option<io::Error> {
+    fn at_once(name: &str, action: InjectedFault) -> Option<io::Error> {
         match action {
-            Action::Stall => {
+            InjectedFault::Stall => {
                 let until = clock::now() + PATIENCE;
                 while is_armed(name) && clock::now() < until {
                     std::thread::sleep(POLL_INTERVAL);
@@ -161,15 +161,15 @@ mod armed {
                 note(name, "stall", 0, "over");
                 None
             }
-            Action::StallFor(time) => {
+            InjectedFault::StallFor(time) => {
                 std::thread::sleep(time);
                 note(name, "stall", 0, "over");
                 None
             }
-            Action::Error(errno) => Some(io::Error::from_raw_os_error(errno)),
-            Action::Panic => panic!("fault point {name}"),
-            Action::Abort => std::process::abort(),
-            Action::Pause | Action::Delay(_) => wrong(name, "it can stall, not pause or delay"),
+            InjectedFault::Error(errno) => Some(io::Error::from_raw_os_error(errno)),
+            InjectedFault::Panic => panic!("fault point {name}"),
+            InjectedFault::Abort => std::process::abort(),
+            InjectedFault::Pause | InjectedFault::Delay(_) => wrong(name, "it can stall, not pause or delay"),
         }
     }
 
@@ -181,7 +181,7 @@ mod armed {
     /// For async code. Returns the error with which the place has to fail, if any.
     pub async fn wait(name: &'static str) -> Option<io::Error> {
         match armed(name)? {
-            Action::Pause => {
+            InjectedFault::Pause => {
                 let until = clock::now() + PATIENCE;
                 while is_armed(name) && clock::now() < until {
                     runtime::sleep(POLL_INTERVAL).await;
@@ -189,7 +189,7 @@ mod armed {
                 note(name, "pause", 0, "over");
                 None
             }
-            Action::Delay(time) => {
+            InjectedFault::Delay(time) => {
                 runtime::sleep(time).await;
                 note(name, "delay", 0, "over");
                 None

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock;
-use crate::log_window::Window;
+use crate::log_window::LogRateWindow;
 use vipd_model::Time;
 
 /// How often the log repeats a fault that has not changed.
@@ -15,13 +15,13 @@ const LINES_MAX: u32 = 4;
 /// Decides which outcomes of a repeated operation are logged: the begin of a fault, a change of its cause, its end, and
 /// a reminder once a minute.
 #[derive(Debug, Default)]
-pub struct LastingFault {
+pub struct FaultLogLimiter {
     /// The cause in the last line, and when that line was written. `None` if it was the end of a fault.
     logged: Option<(String, Time)>,
-    window: Window,
+    window: LogRateWindow,
 }
 
-impl LastingFault {
+impl FaultLogLimiter {
     /// Records a failure, and returns true if the caller should log it. `cause` must not vary between two attempts that
     /// fail alike, so it must not contain a request id.
     pub fn failed(&mut self, cause: &str) -> bool {
@@ -52,7 +52,7 @@ mod tests {
 
     /// Runs an operation once a second for three minutes, and returns the seconds at which a line is logged.
     fn logged_seconds(cause_at: impl Fn(u64) -> Option<&'static str>) -> Vec<u64> {
-        let mut fault = LastingFault::default();
+        let mut fault = FaultLogLimiter::default();
         (0..180).filter(|second| fault.note(Time::from_millis(second * 1000), cause_at(*second))).collect()
     }
 

@@ -40,19 +40,19 @@ cfg_select! {
 
 /// The error returned when a [`timeout`] expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Elapsed;
+pub struct TimeoutElapsed;
 
 /// Returns when at least `duration` has passed on [`clock::now`].
 pub async fn sleep(duration: Duration) {
     let _ = timeout(duration, pending::<()>()).await;
 }
 
-/// Returns the result of `work`, or `Elapsed` when at least `duration` has passed on [`clock::now`].
+/// Returns the result of `work`, or `TimeoutElapsed` when at least `duration` has passed on [`clock::now`].
 ///
 /// Timers run on a slewed clock. A timer that fires early is set again, so that a caller which has waited for a deadline
 /// finds it passed. Each round leaves at most a tenth of the previous one. A timer can also be late by that much, so no
 /// guard of the fence may rely on one.
-pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
+pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F::Output, TimeoutElapsed> {
     let deadline = clock::now() + duration;
     let mut work = pin!(work);
     let mut left = duration;
@@ -62,7 +62,7 @@ pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F:
         }
         left = deadline.since(clock::now());
         if left.is_zero() || mutant::on(Mutant::EarlyTimer) {
-            return Err(Elapsed);
+            return Err(TimeoutElapsed);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::log_window::Window;
+use crate::log_window::LogRateWindow;
 use vipd_model::Time;
 
 /// How many refusals are logged within a minute. Ten lines are enough to show who is attempting what.
@@ -16,19 +16,19 @@ const ORDERS_MAX: u32 = 60;
 
 /// The log rate limits of one listening port: one for refused requests and one for operator commands.
 #[derive(Default, Debug)]
-pub struct Refusals {
-    refused: Mutex<Limit>,
-    orders: Mutex<Limit>,
+pub struct RequestLogLimiter {
+    refused: Mutex<LogLineLimit>,
+    orders: Mutex<LogLineLimit>,
 }
 
 #[derive(Default, Debug)]
-struct Limit {
-    window: Window,
+struct LogLineLimit {
+    window: LogRateWindow,
     /// The number of events suppressed since the last logged one.
     left_out: u64,
 }
 
-impl Refusals {
+impl RequestLogLimiter {
     /// Logs a refused request as a warning, or at debug level if the rate limit is exceeded. All callers share the
     /// limit, so a flood from one caller can hide the attempts of others. To make that gap visible, the next warning
     /// includes the number of suppressed lines.
@@ -49,7 +49,7 @@ impl Refusals {
     }
 }
 
-impl Limit {
+impl LogLineLimit {
     /// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
     /// since the last logged one.
     fn admit(&mut self, now: Time, lines_max: u32) -> Option<u64> {
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_next_line_counts_suppressed_lines() {
-        let mut limit = Limit::default();
+        let mut limit = LogLineLimit::default();
         let begun = Time::default() + 2 * WINDOW;
         let mut all =
             |at: Time, many: u32| (0..many).map(|_| limit.admit(at, REFUSALS_MAX)).collect::<Vec<_>>();

@@ -8,12 +8,12 @@ pub(crate) const WINDOW: Duration = Duration::from_mins(1);
 
 /// The lines that have been logged in the current [`WINDOW`].
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct LogRateWindow {
     start: Time,
     lines: u32,
 }
 
-impl Window {
+impl LogRateWindow {
     /// Begins a new window if the current one is over.
     pub(crate) fn advance(&mut self, now: Time) {
         if now.since(self.start) >= WINDOW {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Elapsed;
+use super::TimeoutElapsed;
 
 /// Runs `task` in the background until it completes or the process exits.
 pub fn spawn<F>(task: F)
@@ -13,9 +13,12 @@ where
     tokio::spawn(task);
 }
 
-/// Returns the result of `work`, or `Elapsed` if it does not complete within `duration` on `CLOCK_MONOTONIC`.
-pub(super) async fn slewed_timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
-    tokio::time::timeout(duration, work).await.map_err(|_| Elapsed)
+/// Returns the result of `work`, or `TimeoutElapsed` if it does not complete within `duration` on `CLOCK_MONOTONIC`.
+pub(super) async fn slewed_timeout<F: Future>(
+    duration: Duration,
+    work: F,
+) -> Result<F::Output, TimeoutElapsed> {
+    tokio::time::timeout(duration, work).await.map_err(|_| TimeoutElapsed)
 }
 
 /// Returns a random number from the kernel.

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-pub use self::executor::{Simulation, Sleep, random_u64, true_now};
-pub use self::host::{Host, HostClock};
-use super::Elapsed;
+pub use self::executor::{SimulatedSleep, Simulation, random_u64, true_now};
+pub use self::host::{SimulatedHost, SimulatedHostClock};
+use super::TimeoutElapsed;
 use vipd_model::Time;
 
 /// Runs `task` as a task of the current member.
@@ -30,31 +30,35 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    executor::spawn_on(Host::current(), async move { drop(task.await) });
+    executor::spawn_on(SimulatedHost::current(), async move { drop(task.await) });
 }
 
 /// Ends `duration` from now, on the current member's slewed clock.
-pub fn sleep_from_now(duration: Duration) -> Sleep {
+pub fn sleep_from_now(duration: Duration) -> SimulatedSleep {
     Simulation::sleep(
-        Host::with_current(|host| host.clock().timer_in_true_time(duration)).unwrap_or(duration),
+        SimulatedHost::with_current(|host| host.clock().timer_in_true_time(duration)).unwrap_or(duration),
     )
 }
 
 /// The result of `work` if it ends within `duration` on the current member's slewed clock.
-pub(super) async fn slewed_timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
+pub(super) async fn slewed_timeout<F: Future>(
+    duration: Duration,
+    work: F,
+) -> Result<F::Output, TimeoutElapsed> {
     sleep_from_now(duration).limit(work).await
 }
 
 /// The time on the current member's slewed clock, on which its timers run. Outside of the members, true time.
 #[inline]
 pub fn slewed_now() -> Time {
-    Host::with_current(|host| host.clock().slewed_now()).unwrap_or_else(now)
+    SimulatedHost::with_current(|host| host.clock().slewed_now()).unwrap_or_else(now)
 }
 
 /// The time on the current member's clock. Outside of the members, true time.
 #[inline]
 pub fn now() -> Time {
-    Host::with_current(Host::now).unwrap_or_else(|| Time::from_nanos(executor::true_nanos()))
+    SimulatedHost::with_current(SimulatedHost::now)
+        .unwrap_or_else(|| Time::from_nanos(executor::true_nanos()))
 }
 
 pub fn nanos(d: Duration) -> u64 {
@@ -63,17 +67,17 @@ pub fn nanos(d: Duration) -> u64 {
 
 /// The result of a task. It never comes if the task's member has died, because nobody is left to see it.
 #[derive(Debug)]
-pub struct JoinHandle<T>(Option<oneshot::Receiver<T>>);
+pub struct SimulatedJoinHandle<T>(Option<oneshot::Receiver<T>>);
 
-impl<T: 'static> JoinHandle<T> {
-    pub fn spawn(host: Option<Host>, task: impl Future<Output = T> + 'static) -> Self {
+impl<T: 'static> SimulatedJoinHandle<T> {
+    pub fn spawn(host: Option<SimulatedHost>, task: impl Future<Output = T> + 'static) -> Self {
         let (tx, rx) = oneshot::channel();
         executor::spawn_on(host, async move { drop(tx.send(task.await)) });
         Self(Some(rx))
     }
 }
 
-impl<T> Future for JoinHandle<T> {
+impl<T> Future for SimulatedJoinHandle<T> {
     type Output = Result<T, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

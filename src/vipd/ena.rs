@@ -29,14 +29,14 @@ pub async fn export(metrics: Metrics) {
         }
         problem = read.as_ref().err().map(std::io::Error::kind);
         let allowances: Vec<_> = read.unwrap_or_default().into_iter().filter_map(allowance).collect();
-        metrics.conntrack_allowances(&allowances);
+        metrics.set_conntrack_allowances(&allowances);
         has_counters |= !allowances.is_empty();
         let may_recover = problem.is_some_and(|kind| kind != ErrorKind::NotFound);
         tokio::time::sleep(if has_counters || may_recover { READ_INTERVAL } else { SEARCH_INTERVAL }).await;
     }
 }
 
-fn allowance((interface, statistics): (String, ethtool::Statistics)) -> Option<ConntrackAllowance> {
+fn allowance((interface, statistics): (String, ethtool::EthtoolStatistics)) -> Option<ConntrackAllowance> {
     Some(ConntrackAllowance {
         interface,
         exceeded: *statistics.get("conntrack_allowance_exceeded")?,

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use vipd_config::file::Version;
-use vipd_config::{Config, InForce};
+use vipd_config::file::FileVersion;
+use vipd_config::{ActiveConfig, Config};
 use vipd_model::WallMs;
 use vipd_runtime::{background, clock};
-use vipd_transport::tls::{Credentials, Files, Transport};
+use vipd_transport::tls::{ClusterTransport, TlsCredentials, TlsFilePaths};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -22,8 +22,12 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PROBLEM_MAX: usize = 400;
 
 /// Polls the configuration and the TLS files until the process exits.
-pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_force: watch::Sender<InForce>) {
-    let mut valid: Option<Valid> = None;
+pub async fn watch(
+    path: PathBuf,
+    credentials: Option<Arc<TlsCredentials>>,
+    in_force: watch::Sender<ActiveConfig>,
+) {
+    let mut valid: Option<ValidatedFiles> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let (path, credentials, known) = (path.clone(), credentials.clone(), valid.take());
@@ -54,37 +58,40 @@ pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_forc
 
 /// Reloads the TLS files if they have changed. If the certificate and the key do not match, the old pair stays in use,
 /// because a renewal may have replaced only one file so far.
-fn take_changed(credentials: &Credentials) {
+fn take_changed(credentials: &TlsCredentials) {
     if credentials.are_outdated() && matches!(background::run(|| credentials.reload()), Ok(Ok(()))) {
         tracing::info!("the TLS files have changed, and are in use");
     }
 }
 
 /// The files with which vipd would start, and the period in which their certificates are valid.
-struct Valid {
-    files: Vec<(PathBuf, Option<Version>)>,
+struct ValidatedFiles {
+    files: Vec<(PathBuf, Option<FileVersion>)>,
     period: Option<(WallMs, WallMs)>,
 }
 
-impl Valid {
+impl ValidatedFiles {
     fn still_holds(&self) -> bool {
-        let is_unchanged =
-            |(path, version): &(PathBuf, Option<Version>)| version.is_some() && Version::of(path) == *version;
+        let is_unchanged = |(path, version): &(PathBuf, Option<FileVersion>)| {
+            version.is_some() && FileVersion::of(path) == *version
+        };
         self.files.iter().all(is_unchanged)
             && self.period.is_none_or(|(from, until)| (from..until).contains(&clock::wall()))
     }
 }
 
 /// Returns why vipd would not start with the configuration at `path`.
-fn validate(path: &Path, running: Option<&Credentials>) -> Result<Valid, String> {
+fn validate(path: &Path, running: Option<&TlsCredentials>) -> Result<ValidatedFiles, String> {
     // A file that has just changed may change again unnoticed, so it gets no version, and is read once more.
-    let version = |path: &Path| (path.to_owned(), Version::of(path).filter(|version| version.is_settled()));
+    let version =
+        |path: &Path| (path.to_owned(), FileVersion::of(path).filter(|version| version.is_settled()));
     let mut files = vec![version(path)];
     let config = Config::load(path).map_err(|error| error.to_string())?;
-    files.extend(Files::of(&config.tls).iter().flat_map(Files::paths).map(|path| version(path)));
-    let period = match (Files::of(&config.tls), running) {
+    files
+        .extend(TlsFilePaths::of(&config.tls).iter().flat_map(TlsFilePaths::paths).map(|path| version(path)));
+    let period = match (TlsFilePaths::of(&config.tls), running) {
         (Some(tls), Some(running)) => running.check_start(tls, &config).map(Some),
-        _ => Transport::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
+        _ => ClusterTransport::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
     };
-    Ok(Valid { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
+    Ok(ValidatedFiles { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
 }

@@ -8,15 +8,15 @@ use std::io;
 use std::path::PathBuf;
 
 use vipd_config::{Config, file};
-use vipd_datapath::Addresses;
+use vipd_datapath::KernelVipInterface;
 use vipd_model::Vip;
-use vipd_node::timeline::Timeline;
+use vipd_node::timeline::EventTimeline;
 
 const FILE: &str = "addresses";
 
 /// Removes the addresses that are listed in `FILE` but no longer configured, and updates `FILE`. If only
 /// `vip.interface` has changed, an address moves there. A failure does not stop vipd.
-pub async fn remove(config: &Config, addresses: &Addresses, timeline: &Timeline) {
+pub async fn remove(config: &Config, addresses: &KernelVipInterface, timeline: &EventTimeline) {
     let path = config.data_dir.join(FILE);
     let before = tokio::fs::read_to_string(&path).await.unwrap_or_default();
     let mut managed: Vec<(Vip, &str)> =
@@ -27,7 +27,7 @@ pub async fn remove(config: &Config, addresses: &Addresses, timeline: &Timeline)
             addresses.take_from(interface, vip).await
         } else {
             let on_reset = timeline.on_reset(format!("{vip} has left the configuration"));
-            Addresses::remove_from(interface, vip, on_reset).await
+            KernelVipInterface::remove_from(interface, vip, on_reset).await
         };
         match removed {
             Ok(true) => tracing::info!(%vip, interface, "address removed: it has left the configuration"),

@@ -12,12 +12,12 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, fmt, reload};
-use vipd_config::{FilterError, log_filter};
+use vipd_config::{LogFilterError, log_filter};
 
-pub use self::queue::Queue;
+pub use self::queue::LogQueue;
 
 #[derive(Clone, Copy, ValueEnum)]
-pub enum Format {
+pub enum LogFormat {
     Text,
     Json,
 }
@@ -33,9 +33,9 @@ const ENV: &str = "VIPD_LOG";
 
 /// A handle for changing the active log filter. The filter comes from `VIPD_LOG` if that is set, otherwise from
 /// `log.filter`, and defaults to `info`.
-pub struct Filter(Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>);
+pub struct LogFilterHandle(Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>);
 
-impl Filter {
+impl LogFilterHandle {
     /// Changes the log filter. Does nothing if `VIPD_LOG` is set.
     pub fn set(&self, configured: Option<&str>) -> anyhow::Result<()> {
         if environment()?.is_some() {
@@ -46,11 +46,11 @@ impl Filter {
 }
 
 /// The filter in `VIPD_LOG`. `None` if it is blank.
-fn environment() -> Result<Option<String>, FilterError> {
+fn environment() -> Result<Option<String>, LogFilterError> {
     std::env::var(ENV).map_or(Ok(None), |text| log_filter(&text))
 }
 
-fn wanted(configured: Option<&str>) -> Result<EnvFilter, FilterError> {
+fn wanted(configured: Option<&str>) -> Result<EnvFilter, LogFilterError> {
     let text = environment()?;
     let text = text.as_deref().or(configured).unwrap_or(USUAL);
     Ok(EnvFilter::builder().parse(format!("{QUIETER},{text}"))?)
@@ -64,9 +64,9 @@ fn tells_no_secret(of: &Metadata<'_>) -> bool {
 }
 
 /// A writer that escapes line breaks, so that each log event stays on one line even if it includes external text.
-struct Lines<W>(W);
+struct SingleLineWriter<W>(W);
 
-impl<W: Write> Write for Lines<W> {
+impl<W: Write> Write for SingleLineWriter<W> {
     /// Relies on `tracing_subscriber::fmt` passing a whole event in each call, including the trailing newline.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
@@ -83,16 +83,16 @@ impl<W: Write> Write for Lines<W> {
 /// Returns a layer that writes each event as a single line. `to` creates the writer.
 fn lines<S, W: Write>(
     to: impl Fn() -> W + 'static,
-) -> fmt::Layer<S, DefaultFields, fmt::format::Format, impl Fn() -> Lines<W>>
+) -> fmt::Layer<S, DefaultFields, fmt::format::Format, impl Fn() -> SingleLineWriter<W>>
 where
     S: tracing::Subscriber + for<'a> LookupSpan<'a>,
 {
-    fmt::layer().with_writer(move || Lines(to()))
+    fmt::layer().with_writer(move || SingleLineWriter(to()))
 }
 
 /// Starts the thread that writes to standard error.
-pub fn stderr_queue() -> io::Result<Queue> {
-    Queue::start(io::stderr(), |dropped| {
+pub fn stderr_queue() -> io::Result<LogQueue> {
+    LogQueue::start(io::stderr(), |dropped| {
         tracing::warn!(
             "the log works again; {dropped} lines were dropped because standard error did not take them"
         );
@@ -100,19 +100,23 @@ pub fn stderr_queue() -> io::Result<Queue> {
 }
 
 /// Initializes logging for this process.
-pub fn start(queue: Queue, format: Format, configured: Option<&str>) -> Result<Filter, FilterError> {
+pub fn start(
+    queue: LogQueue,
+    format: LogFormat,
+    configured: Option<&str>,
+) -> Result<LogFilterHandle, LogFilterError> {
     use io::IsTerminal as _;
     let (filter, handle) = reload::Layer::new(wanted(configured)?);
     let to = tracing_subscriber::registry().with(filter).with(filter_fn(tells_no_secret));
     let line = lines(move || queue.clone());
     match format {
-        Format::Text => {
+        LogFormat::Text => {
             let plain = !io::stderr().is_terminal() || std::env::var_os("NO_COLOR").is_some();
             to.with(line.with_ansi(!plain).with_target(false)).init();
         }
-        Format::Json => to.with(line.json()).init(),
+        LogFormat::Json => to.with(line.json()).init(),
     }
-    Ok(Filter(Box::new(move |filter| handle.reload(filter))))
+    Ok(LogFilterHandle(Box::new(move |filter| handle.reload(filter))))
 }
 
 #[cfg(test)]

@@ -19,15 +19,15 @@ use std::process::{Command, ExitCode};
 use clap::{CommandFactory as _, Parser};
 
 use vipd_config::Config;
-use vipd_net::NetError;
+use vipd_net::NetlinkError;
 use vipd_net::request::{ask, find_interface};
-use vipd_node::memory::dump_no_core;
+use vipd_node::memory::disable_core_dumps;
 use vipd_raft::store::StoreError;
-use vipd_transport::conn::socket::SocketAuthenticator;
-use vipd_transport::tls::Transport;
+use vipd_transport::conn::socket::UnixSocketAuthenticator;
+use vipd_transport::tls::ClusterTransport;
 
-use phases::{StartOver, run};
-use place::InsideTheVpc;
+use phases::{SelfRestartRequest, run};
+use place::VipInsideVpcError;
 use wait::is_lack_of_the_host;
 
 /// Keeps an overlay IP on a healthy HAProxy across availability zones.
@@ -40,7 +40,7 @@ SIGHUP reads the file again: tables, routing, health, policy and log, and what t
 and the log says so.\n\
 Exit codes: 0 stopped, 1 failed, 2 wrong configuration; without systemd also a host that lacks what the file names."
 )]
-struct Args {
+struct DaemonArguments {
     /// The configuration file.
     #[arg(long, default_value = "/etc/vipd/vipd.toml")]
     config: PathBuf,
@@ -48,8 +48,8 @@ struct Args {
     #[arg(long)]
     check: bool,
     /// How the log is written to standard error.
-    #[arg(long, value_enum, default_value_t = log::Format::Text)]
-    log_format: log::Format,
+    #[arg(long, value_enum, default_value_t = log::LogFormat::Text)]
+    log_format: log::LogFormat,
     /// Remove the forwarding rules and devices of every vipd on this host, and exit. Stop vipd first. Connections that
     /// still depend on forwarding are reset.
     #[arg(long)]
@@ -64,7 +64,7 @@ const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
 
 pub fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = DaemonArguments::parse();
     if args.man {
         return print_manual();
     }
@@ -72,7 +72,7 @@ pub fn main() -> ExitCode {
         return relay::remove_all();
     }
     // Disable core dumps before any key is read, so that no dump can contain a key.
-    if let Err(error) = dump_no_core() {
+    if let Err(error) = disable_core_dumps() {
         eprintln!("warning: cores of this process are not switched off: {error}");
     }
     let mut has_waited = false;
@@ -85,7 +85,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let load = || Transport::of_member(&config);
+    let load = || ClusterTransport::of_member(&config);
     let transport = match if args.check { load() } else { wait::for_files(load, &mut has_waited) } {
         Ok(transport) => transport,
         Err(error) => {
@@ -143,19 +143,19 @@ fn check_host(config: &Config) -> anyhow::Result<()> {
     if std::env::var_os("MAINPID").is_some() {
         return Ok(());
     }
-    SocketAuthenticator::new(config.admin_group.as_deref())?;
+    UnixSocketAuthenticator::new(config.admin_group.as_deref())?;
     let interface = ask(|handle| async move { find_interface(&handle, &config.vip.interface).await });
     match tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interface) {
-        Err(error @ NetError::NoInterface(_)) => Err(error.into()),
+        Err(error @ NetlinkError::NoInterface(_)) => Err(error.into()),
         // A sandbox may have no netlink, which says nothing about the file.
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
+/// Logs the error in `ended`, if any, and returns the exit code. On `SelfRestartRequest`, re-executes vipd instead.
 fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
     let Err(error) = ended else { return ExitCode::SUCCESS };
-    if error.is::<StartOver>() {
+    if error.is::<SelfRestartRequest>() {
         return start_again();
     }
     if !is_lack_of_the_host(&error) || !wait::is_under_systemd() {
@@ -172,7 +172,8 @@ fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
 
 /// Returns true if the configuration cannot work on any host.
 fn is_wrong_file(error: &anyhow::Error) -> bool {
-    error.is::<InsideTheVpc>() || matches!(error.downcast_ref(), Some(StoreError::Stranger { .. }))
+    error.is::<VipInsideVpcError>()
+        || matches!(error.downcast_ref(), Some(StoreError::IdentityMismatch { .. }))
 }
 
 /// Restarts vipd with exec(3). The process does not exit, so systemd does not count the restart as a crash.
@@ -199,7 +200,7 @@ fn print(text: &str) -> ExitCode {
 }
 
 fn print_manual() -> ExitCode {
-    let page = clap_mangen::Man::new(Args::command()).section("8");
+    let page = clap_mangen::Man::new(DaemonArguments::command()).section("8");
     match page.render(&mut std::io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,

@@ -12,36 +12,36 @@ use parking_lot::Mutex;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use vipd_config::{Config, InForce};
+use vipd_config::{ActiveConfig, Config};
 use vipd_datapath::probes;
-use vipd_datapath::{Addresses, watch_ipv6};
+use vipd_datapath::{KernelVipInterface, watch_ipv6};
 use vipd_doctor_checks::haproxy;
-use vipd_doctor_checks::host::Root;
-use vipd_doctor_service::{Doctor, Place};
-use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, Stop};
+use vipd_doctor_checks::host::FilesystemRoot;
+use vipd_doctor_service::{Doctor, Ec2Context};
+use vipd_engine::decide::{Engine, Event, Gate, PortProbePlan, PortProbeView, StepTime, StopScope};
 use vipd_health as health;
 use vipd_model::route::UnmanagedRoute;
 use vipd_model::{ServiceCounts, Vip};
-use vipd_net::ports::KernelProber;
-use vipd_net::{LoopGuard, may_configure};
-use vipd_node::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
+use vipd_net::ports::KernelPortProber;
+use vipd_net::{RoutingLoopGuard, may_configure};
+use vipd_node::driver::{DriverAdapters, DriverInputs, EVENTS_MAX, EngineDriver, QUERIES_MAX, settings};
 use vipd_node::memory::lock_memory;
 use vipd_node::metrics::Metrics;
 use vipd_node::revocations;
-use vipd_node::rpc::admin_handler::{AdminHandler, Query};
-use vipd_node::rpc::http::Readiness;
+use vipd_node::rpc::admin_handler::{AdminHandler, DriverQuery};
+use vipd_node::rpc::http::MemberReadiness;
 use vipd_node::rpc::listen;
-use vipd_node::rpc::status::LocalHost;
-use vipd_node::systemd::{Pulse, Systemd};
-use vipd_node::timeline::{self, Timeline};
-use vipd_raft::store::Store;
-use vipd_raft::{Consensus, GrpcDialer, Starting};
+use vipd_node::rpc::status::LocalHostInfo;
+use vipd_node::systemd::{EventLoopCounter, SystemdNotifier};
+use vipd_node::timeline::{self, EventTimeline};
+use vipd_raft::store::RaftStore;
+use vipd_raft::{Consensus, GrpcDialer, StartingConsensus};
 use vipd_runtime::clock;
-use vipd_transport::tls::Transport;
-use vipd_vpc::ec2::Ec2;
-use vipd_vpc::{Stamp, notices, own_interface, unmanaged, warm};
+use vipd_transport::tls::ClusterTransport;
+use vipd_vpc::ec2::Ec2Client;
+use vipd_vpc::{Ec2RequestStamp, notices, own_interface, unmanaged, warm};
 
-use super::place::{self, InsideTheVpc};
+use super::place::{self, VipInsideVpcError};
 use super::signals::StopSignals;
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
@@ -49,14 +49,14 @@ use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 /// A start that has waited uses it too, to read a corrected configuration or a late data directory.
 #[derive(Debug, thiserror::Error)]
 #[error("vipd starts over")]
-pub struct StartOver;
+pub struct SelfRestartRequest;
 
 pub async fn run(
     path: PathBuf,
     config: Config,
-    transport: Transport,
-    log: log::Filter,
-    log_queue: &log::Queue,
+    transport: ClusterTransport,
+    log: log::LogFilterHandle,
+    log_queue: &log::LogQueue,
 ) -> anyhow::Result<()> {
     let of_lists = transport.credentials().map_or_default(|credentials| credentials.start_warnings());
     for warning in config.warnings().into_iter().chain(of_lists) {
@@ -67,7 +67,7 @@ pub async fn run(
     }
     let mut stop = StopSignals::new()?;
     match start_and_serve(path, config, transport, log, log_queue, &mut stop).await {
-        Err(error) if error.is::<StartOver>() => start_over(stop).await,
+        Err(error) if error.is::<SelfRestartRequest>() => start_over(stop).await,
         ended => ended,
     }
 }
@@ -75,15 +75,15 @@ pub async fn run(
 async fn start_and_serve(
     path: PathBuf,
     config: Config,
-    transport: Transport,
-    log: log::Filter,
-    log_queue: &log::Queue,
+    transport: ClusterTransport,
+    log: log::LogFilterHandle,
+    log_queue: &log::LogQueue,
     stop: &mut StopSignals,
 ) -> anyhow::Result<()> {
     let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
-    let systemd = Systemd::of_environment();
+    let systemd = SystemdNotifier::of_environment();
 
-    let host_wait = wait::HostWait::begin(systemd.clone(), path.clone());
+    let host_wait = wait::HostResourceWait::begin(systemd.clone(), path.clone());
     let has_waited = Cell::new(false);
     let on_lack = |lack: Option<String>| has_waited.set(has_waited.get() || lack.is_some());
     let opening = host_wait.repeat(on_lack, async || {
@@ -94,13 +94,13 @@ async fn start_and_serve(
     if has_waited.get() {
         // `transport` looked for the revocation lists while the data directory was not usable. Saving its lists would
         // overwrite those that it has missed.
-        return Err(StartOver.into());
+        return Err(SelfRestartRequest.into());
     }
     let (daemon, queues) = Daemon::new(config, transport, systemd, host_wait, log_queue)?;
     stop.defer_shutdown_until_in_service(daemon.readiness.subscribe());
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
-        Starting::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
+        StartingConsensus::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
     let Some(metrics_problem) = stop.unless_stopped(daemon.listen(&starting)).await.transpose()? else {
         return Ok(());
     };
@@ -116,7 +116,7 @@ async fn start_and_serve(
     );
     let found = match stop.unless_stopped(finding).await.transpose() {
         Ok(Some(found)) => found,
-        Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
+        Err(error) if !error.is::<VipInsideVpcError>() => return Err(error),
         // Before exiting, remove the blackhole rules that prevent routing loops. If a VIP lies inside the VPC, leftover
         // rules would keep dropping packets for a real VPC address.
         ended => {
@@ -137,8 +137,12 @@ async fn start_and_serve(
     daemon.serve(queues, host, found, unmanaged, &path, stop).await
 }
 
-async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) -> anyhow::Result<Store> {
-    // A storage failure aborts the process only after the store has been opened. Before that, `Store::open` returns the
+async fn open_store(
+    config: &Config,
+    systemd: &SystemdNotifier,
+    log_queue: &log::LogQueue,
+) -> anyhow::Result<RaftStore> {
+    // A storage failure aborts the process only after the store has been opened. Before that, `RaftStore::open` returns the
     // error, so that the call can be retried.
     let is_open = Arc::new(AtomicBool::new(false));
     let open = || {
@@ -148,68 +152,68 @@ async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) 
                 on_fatal(cause, &log_queue);
             }
         });
-        Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
+        RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
     };
     let store = wait::for_room(systemd, open).await?;
     is_open.store(true, Ordering::Relaxed);
-    // Install the aborting panic hook only now. sled panics on some damaged files, and `Store::open` must be able to
+    // Install the aborting panic hook only now. sled panics on some damaged files, and `RaftStore::open` must be able to
     // turn that panic into an error.
     die_whole(log_queue.clone());
     Ok(store)
 }
 
 /// The reason why the metrics port is not open, if any.
-type MetricsProblem = watch::Receiver<Option<String>>;
+type MetricsPortProblem = watch::Receiver<Option<String>>;
 
 /// The state that all phases share.
 struct Daemon {
     /// The configuration as loaded at startup. Reloads do not change it.
     config: Arc<Config>,
-    in_force: watch::Sender<InForce>,
-    transport: Transport,
-    systemd: Systemd,
-    host_wait: wait::HostWait,
-    pulse: Pulse,
+    active_config: watch::Sender<ActiveConfig>,
+    transport: ClusterTransport,
+    systemd: SystemdNotifier,
+    host_wait: wait::HostResourceWait,
+    loop_counter: EventLoopCounter,
     gate: Arc<Gate>,
     metrics: Metrics,
-    timeline: Timeline,
+    timeline: EventTimeline,
     handler: AdminHandler,
     events: mpsc::Sender<Event>,
     consensus: watch::Sender<Option<Consensus>>,
-    readiness: watch::Sender<Readiness>,
-    stamp: watch::Sender<Stamp>,
-    log_queue: log::Queue,
+    readiness: watch::Sender<MemberReadiness>,
+    stamp: watch::Sender<Ec2RequestStamp>,
+    log_queue: log::LogQueue,
 }
 
 /// The driver's input queues. They are created early in startup, and buffer messages until the driver runs.
-struct Queues {
+struct DriverQueues {
     events: mpsc::Receiver<Event>,
-    queries: mpsc::Receiver<Query>,
+    queries: mpsc::Receiver<DriverQuery>,
 }
 
 /// The local components that start before this member has found its cluster.
-struct Host {
-    addresses: Addresses,
+struct HostComponents {
+    addresses: KernelVipInterface,
     present: watch::Receiver<BTreeSet<Vip>>,
-    loops: LoopGuard,
+    loops: RoutingLoopGuard,
     doctor: Arc<Doctor>,
     counts: watch::Receiver<Option<ServiceCounts>>,
 }
 
-struct Found {
-    local_host: LocalHost,
-    cloud: Arc<Ec2>,
+struct ClusterHandles {
+    local_host: LocalHostInfo,
+    cloud: Arc<Ec2Client>,
     consensus: Consensus,
 }
 
 impl Daemon {
     fn new(
         config: Config,
-        transport: Transport,
-        systemd: Systemd,
-        host_wait: wait::HostWait,
-        log_queue: &log::Queue,
-    ) -> anyhow::Result<(Self, Queues)> {
+        transport: ClusterTransport,
+        systemd: SystemdNotifier,
+        host_wait: wait::HostResourceWait,
+        log_queue: &log::LogQueue,
+    ) -> anyhow::Result<(Self, DriverQueues)> {
         let config = Arc::new(config);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
@@ -217,12 +221,12 @@ impl Daemon {
         let metrics = Metrics::new()?;
         log_queue.count_in(metrics.clone());
         let daemon = Self {
-            in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
+            active_config: watch::Sender::new(ActiveConfig::new(Arc::clone(&config))),
             gate: Arc::new(Gate::new(config.timing.margin())),
             handler: AdminHandler::new(queries_tx, consensus.subscribe())
                 .with_credentials(transport.credentials().cloned()),
-            pulse: Pulse::default(),
-            timeline: Timeline::new(config.member.clone()),
+            loop_counter: EventLoopCounter::default(),
+            timeline: EventTimeline::new(config.member.clone()),
             events: events_tx,
             readiness: watch::Sender::default(),
             stamp: watch::Sender::default(),
@@ -234,7 +238,7 @@ impl Daemon {
             metrics,
             consensus,
         };
-        Ok((daemon, Queues { events, queries }))
+        Ok((daemon, DriverQueues { events, queries }))
     }
 
     async fn wait_for_host<T, E>(&self, attempt: impl AsyncFn() -> Result<T, E>) -> anyhow::Result<T>
@@ -246,18 +250,27 @@ impl Daemon {
     }
 
     /// Starts all listeners. Fails if a port is already in use, except for the metrics port.
-    async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
+    async fn listen(&self, starting: &StartingConsensus<RaftStore>) -> anyhow::Result<MetricsPortProblem> {
         let Self { config, transport, handler, .. } = self;
-        let routes = listen::routes(handler.clone()).await?;
+        let routes = listen::admin_routes(handler.clone()).await?;
         // The socket comes first, so that vipctl can say why a port is not open yet.
-        self.wait_for_host(async || listen::operators_socket(config, routes.clone())).await?;
-        self.wait_for_host(async || listen::operators_port(config, transport, routes.clone(), handler).await)
-            .await?;
+        self.wait_for_host(async || listen::open_admin_socket(config, routes.clone())).await?;
+        self.wait_for_host(async || {
+            listen::open_admin_port(config, transport, routes.clone(), handler).await
+        })
+        .await?;
         let peers = async || {
-            listen::peers(config, transport, starting.service(), starting.lifelines(), handler).await
+            listen::open_peer_port(
+                config,
+                transport,
+                starting.service(),
+                starting.lifeline_acceptor(),
+                handler,
+            )
+            .await
         };
         self.wait_for_host(peers).await?;
-        Ok(listen::monitors(
+        Ok(listen::open_metrics_port(
             &self.config,
             self.metrics.clone(),
             self.handler.clone(),
@@ -270,25 +283,27 @@ impl Daemon {
     /// find its cluster.
     async fn prepare_host(
         &self,
-        starting: &Starting<Store>,
-        metrics_problem: MetricsProblem,
-    ) -> anyhow::Result<Host> {
+        starting: &StartingConsensus<RaftStore>,
+        metrics_problem: MetricsPortProblem,
+    ) -> anyhow::Result<HostComponents> {
         let vip = &self.config.vip;
-        let open = async || Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await;
+        let open =
+            async || KernelVipInterface::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await;
         let (addresses, present) = self.wait_for_host(open).await?;
         leftovers::remove(&self.config, &addresses, &self.timeline).await;
         let (counted, counts) = watch::channel(None);
-        let own_checks =
-            health::follow(self.in_force.subscribe(), counted, || haproxy::ports(&Root::new("/")));
-        let serve = async || health::external::serve(self.in_force.subscribe(), own_checks.clone());
+        let own_checks = health::follow(self.active_config.subscribe(), counted, || {
+            haproxy::ports(&FilesystemRoot::new("/"))
+        });
+        let serve = async || health::external::serve(self.active_config.subscribe(), own_checks.clone());
         let health = self.wait_for_host(serve).await?;
-        let loops = LoopGuard::set(vip.addresses.clone());
+        let loops = RoutingLoopGuard::set(vip.addresses.clone());
         let doctor = Arc::new(Doctor {
-            in_force: self.in_force.subscribe(),
-            place: OnceLock::new(),
+            in_force: self.active_config.subscribe(),
+            ec2_context: OnceLock::new(),
             health,
-            waits: starting.waits().subscribe(),
-            root: Root::new("/"),
+            waits: starting.wait_reason().subscribe(),
+            root: FilesystemRoot::new("/"),
             stamp: self.stamp.subscribe(),
             events: self.events.clone(),
             last_dry_runs: Mutex::default(),
@@ -304,24 +319,28 @@ impl Daemon {
         if self.config.metrics_listen.is_some() {
             tokio::spawn(ena::export(self.metrics.clone()));
         }
-        Ok(Host { addresses, present, loops, doctor, counts })
+        Ok(HostComponents { addresses, present, loops, doctor, counts })
     }
 
     /// Notifies systemd that vipd is ready. vipd does not wait for the cluster first, because the other members may start
     /// later.
     async fn report_ready(&self) {
-        self.systemd.status("starting: asks IMDS, waits for the other members").await;
-        self.systemd.ready().await;
-        tokio::spawn(self.systemd.clone().watch(self.pulse.clone()));
+        self.systemd.set_status("starting: asks IMDS, waits for the other members").await;
+        self.systemd.notify_ready().await;
+        tokio::spawn(self.systemd.clone().feed_watchdog(self.loop_counter.clone()));
         tokio::spawn(show(self.systemd.clone(), self.readiness.subscribe()));
     }
 
-    async fn find_cluster(&self, starting: Starting<Store>, doctor: &Doctor) -> anyhow::Result<Found> {
-        let (config, waits) = (&self.config, starting.waits());
+    async fn find_cluster(
+        &self,
+        starting: StartingConsensus<RaftStore>,
+        doctor: &Doctor,
+    ) -> anyhow::Result<ClusterHandles> {
+        let (config, waits) = (&self.config, starting.wait_reason());
         let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
         // This cannot fail, because nothing else sets `place`.
-        let _ = doctor.place.set(Place { cloud: cloud.clone(), eni: local_host.eni.clone() });
+        let _ = doctor.ec2_context.set(Ec2Context { cloud: cloud.clone(), eni: local_host.eni.clone() });
         // Start Raft and check the VIPs concurrently, so that a slow EC2 does not prevent this member from voting.
         let start = async {
             let consensus = starting.start().await?;
@@ -336,9 +355,9 @@ impl Daemon {
         let handler = self.handler.clone();
         consensus.set_delegation_handler(Box::new(move |passed| {
             let handler = handler.clone();
-            Box::pin(async move { handler.answer(passed).await })
+            Box::pin(async move { handler.answer_delegated(passed).await })
         }));
-        Ok(Found { local_host, cloud, consensus })
+        Ok(ClusterHandles { local_host, cloud, consensus })
     }
 
     /// Runs `phase`, and sets `is_pending` if a SIGHUP requests a reload in the meantime.
@@ -359,9 +378,13 @@ impl Daemon {
 
     /// Starts the background tasks that poll EC2 independently of the engine. The returned channel reports the VIP
     /// routes that exist in unmanaged route tables.
-    async fn watch_ec2(&self, found: &Found, doctor: Arc<Doctor>) -> watch::Receiver<Vec<UnmanagedRoute>> {
+    async fn watch_ec2(
+        &self,
+        found: &ClusterHandles,
+        doctor: Arc<Doctor>,
+    ) -> watch::Receiver<Vec<UnmanagedRoute>> {
         let (config, cloud, stamp) =
-            (|| self.in_force.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
+            (|| self.active_config.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
         let may_serve = !self.config.is_witness();
         tokio::spawn(notices::watch(config(), self.events.clone(), doctor.notices_problem.clone()));
         if let Some(eni) = found.local_host.eni.clone() {
@@ -377,7 +400,7 @@ impl Daemon {
             ));
             if may_serve && !self.config.vip.elastic_ips.is_empty() {
                 let timeline = self.timeline.clone();
-                private_ips::Keeper {
+                private_ips::PrivateIpTask {
                     config: config(),
                     cloud: cloud(),
                     eni,
@@ -402,18 +425,23 @@ impl Daemon {
     }
 
     /// Starts watching the configuration, the certificates and the other members' revocation lists.
-    /// Returns a `Reloader`, which reloads them on SIGHUP.
-    fn watch_files(&self, path: PathBuf, log: log::Filter, found: &Found) -> reload::Reloader {
+    /// Returns a `ConfigReloader`, which reloads them on SIGHUP.
+    fn watch_files(
+        &self,
+        path: PathBuf,
+        log: log::LogFilterHandle,
+        found: &ClusterHandles,
+    ) -> reload::ConfigReloader {
         let credentials = self.transport.credentials().cloned();
-        tokio::spawn(files::watch(path.clone(), credentials.clone(), self.in_force.clone()));
+        tokio::spawn(files::watch(path.clone(), credentials.clone(), self.active_config.clone()));
         if let Some(credentials) = &credentials {
             tokio::spawn(Arc::clone(credentials).warn_as_it_ages());
-            tokio::spawn(revocations::keep(Arc::clone(credentials), self.config.data_dir.clone()));
+            tokio::spawn(revocations::keep_saved(Arc::clone(credentials), self.config.data_dir.clone()));
             tokio::spawn(revocations::fetch(found.consensus.clone(), Arc::clone(credentials)));
         }
-        reload::Reloader {
+        reload::ConfigReloader {
             path,
-            in_force: self.in_force.clone(),
+            active_config: self.active_config.clone(),
             cloud: Arc::clone(&found.cloud),
             credentials,
             log,
@@ -423,22 +451,23 @@ impl Daemon {
     /// Runs the engine until a stop signal arrives. If this member is the owner, it hands over before it exits.
     async fn serve(
         self,
-        Queues { events, queries }: Queues,
-        Host { addresses, present, loops, doctor, counts }: Host,
-        Found { local_host, cloud, consensus }: Found,
+        DriverQueues { events, queries }: DriverQueues,
+        HostComponents { addresses, present, loops, doctor, counts }: HostComponents,
+        ClusterHandles { local_host, cloud, consensus }: ClusterHandles,
         unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
         path: &Path,
         signals: &mut StopSignals,
     ) -> anyhow::Result<()> {
-        let (raft_ended, abandoned) = (tokio::spawn(consensus.watch()), consensus.abandoned());
-        let now = Now { time: clock::now(), wall: clock::wall() };
+        let (raft_ended, abandoned) = (tokio::spawn(consensus.watch()), consensus.wait_until_abandoned());
+        let now = StepTime { time: clock::now(), wall: clock::wall() };
         let engine = Engine::new(settings(&self.config, consensus.incarnation(), &local_host), now);
         tokio::spawn(watch_ipv6(
             self.config.vip.interface.clone(),
             self.config.vip.addresses.clone(),
             self.events.clone(),
         ));
-        let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &consensus, &self.gate)?;
+        let relay::RelayHandles { plan, view, cleanup: relay } =
+            relay::start(&self.config, &consensus, &self.gate)?;
         let (probe_plan, probes) = start_probes(&self.config)?;
         consensus.hold_elections(false);
         tokio::spawn(timeline::exchange::run(self.timeline.clone(), consensus.clone()));
@@ -446,24 +475,24 @@ impl Daemon {
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
         // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also
         // notices health changes that happened before this point.
-        let inputs = Inputs {
+        let inputs = DriverInputs {
             events,
             queries,
             health,
-            present,
-            interface,
+            present_addresses: present,
+            has_interface: interface,
             relay: view,
             probes,
             config: doctor.in_force.clone(),
             stop,
         };
-        let adapters = Adapters {
+        let adapters = DriverAdapters {
             credentials: self.transport.credentials().cloned(),
-            config: InForce::new(Arc::clone(&self.config)),
+            config: ActiveConfig::new(Arc::clone(&self.config)),
             gate: self.gate,
             metrics: self.metrics,
             timeline: self.timeline.clone(),
-            pulse: self.pulse,
+            loop_counter: self.loop_counter,
             stamp: self.stamp,
             events: self.events,
             relay: plan,
@@ -472,25 +501,25 @@ impl Daemon {
             consensus: consensus.clone(),
             cloud,
             addresses,
-            unmanaged,
+            unmanaged_routes: unmanaged,
             blockers: doctor.blockers.subscribe(),
             haproxy_cfg: doctor.haproxy_cfg.subscribe(),
             counts,
         };
-        let mut running = tokio::spawn(Driver::new(adapters, engine, self.readiness).run(inputs));
+        let mut running = tokio::spawn(EngineDriver::new(adapters, engine, self.readiness).run(inputs));
         let what = tokio::select! {
             ended = &mut running => return ended.context("the driver ended"),
             why = raft_ended => anyhow::bail!("Raft ended: {}", why.unwrap_or_else(|e| e.to_string())),
             () = abandoned => {
                 tracing::warn!("this member starts over with an empty log");
                 self.log_queue.wait_until_written();
-                return Err(StartOver.into());
+                return Err(SelfRestartRequest.into());
             }
             what = signals.received() => what,
         };
-        self.systemd.stopping().await;
+        self.systemd.notify_stopping().await;
         let what =
-            if what == Stop::Restart { reload::restart_or_stop(&self.config, path).await } else { what };
+            if what == StopScope::Restart { reload::restart_or_stop(&self.config, path).await } else { what };
         stop_tx.send_replace(Some(what));
         let ended = loop {
             tokio::select! {
@@ -506,7 +535,7 @@ impl Daemon {
     }
 }
 
-/// Returns the `StartOver` error, which restarts vipd. If a stop signal is pending, returns `Ok` instead so that vipd
+/// Returns the `SelfRestartRequest` error, which restarts vipd. If a stop signal is pending, returns `Ok` instead so that vipd
 /// exits, because the signal would be lost in a restart.
 async fn start_over(signals: StopSignals) -> anyhow::Result<()> {
     vipd_runtime::fault!(wait "start.over");
@@ -514,56 +543,58 @@ async fn start_over(signals: StopSignals) -> anyhow::Result<()> {
         return Ok(());
     }
     vipd_runtime::fault!(wait "start.exec");
-    Err(StartOver.into())
+    Err(SelfRestartRequest.into())
 }
 
 /// Starts the port probes on a dedicated thread, so that other work cannot delay them. A probe aborts its TCP handshake
 /// before the final ACK, which hides the connection from HAProxy. If the probe were delayed by 200 ms, the kernel would
 /// send that ACK, and HAProxy would see the connection.
-fn start_probes(config: &Config) -> anyhow::Result<(watch::Sender<ProbePlan>, watch::Receiver<ProbeView>)> {
+fn start_probes(
+    config: &Config,
+) -> anyhow::Result<(watch::Sender<PortProbePlan>, watch::Receiver<PortProbeView>)> {
     let ((planned, plan), (view, found)) =
-        (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
-    let prober = KernelProber {
+        (watch::channel(PortProbePlan::default()), watch::channel(PortProbeView::default()));
+    let prober = KernelPortProber {
         vips: config.vip.addresses.clone(),
         peer: config.peer_listen,
         has_elastic_ips: !config.vip.elastic_ips.is_empty(),
-        read_file: || haproxy::service_file(&Root::new("/")),
+        read_file: || haproxy::service_file(&FilesystemRoot::new("/")),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the probes")?;
     std::thread::Builder::new()
         .name("probes".to_owned())
-        .spawn(move || runtime.block_on(probes::Task { prober, plan, view }.run()))
+        .spawn(move || runtime.block_on(probes::PortProbeTask { prober, plan, view }.run()))
         .context("cannot start the probes")?;
     Ok((planned, found))
 }
 
 /// Shows this member's state in `systemctl status`.
-async fn show(systemd: Systemd, mut readiness: watch::Receiver<Readiness>) {
+async fn show(systemd: SystemdNotifier, mut readiness: watch::Receiver<MemberReadiness>) {
     while readiness.changed().await.is_ok() {
         let (owns, is_ready) = {
             let now = readiness.borrow_and_update();
-            (now.owner, now.ready)
+            (now.is_owner, now.is_ready)
         };
         let line = match (owns, is_ready) {
             (true, _) => "owns the VIP",
             (false, true) => "in the cluster, not the owner",
             (false, false) => "no contact with a majority",
         };
-        systemd.status(line).await;
+        systemd.set_status(line).await;
     }
 }
 
 /// Aborts the process after a failed write to the store, because this member must not acknowledge any further data
 /// (FAULTS 12).
-fn on_fatal(cause: &str, log_queue: &log::Queue) {
+fn on_fatal(cause: &str, log_queue: &log::LogQueue) {
     tracing::error!("the data directory cannot be written: {cause}");
     log_queue.write_last(&format!("fatal: the data directory cannot be written: {cause}"));
     std::process::abort();
 }
 
 /// Installs a panic hook that aborts the whole process, so that vipd never keeps running with a dead task (FAULTS 5).
-fn die_whole(log_queue: log::Queue) {
+fn die_whole(log_queue: log::LogQueue) {
     // Do not call the default hook. It writes directly to standard error, and would hang if that stream is blocked.
     std::panic::set_hook(Box::new(move |info| {
         let mut message = format!("thread '{}' {info}", std::thread::current().name().unwrap_or("<unnamed>"));

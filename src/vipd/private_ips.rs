@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use vipd_cloud_traits::private_ips::{Assigned, PAIRS_FILE, Pair};
-use vipd_config::{Config, InForce};
-use vipd_datapath::{Addresses, Interface as _};
+use vipd_cloud_traits::private_ips::{AssignedPrivateIps, ElasticIpMapping, PAIRS_FILE};
+use vipd_config::{ActiveConfig, Config};
+use vipd_datapath::{KernelVipInterface, VipInterface as _};
 use vipd_engine::decide::Event;
 use vipd_model::{EniId, Vip};
-use vipd_net::NetError;
-use vipd_node::timeline::Timeline;
-use vipd_vpc::Stamp;
-use vipd_vpc::ec2::Ec2;
+use vipd_net::NetlinkError;
+use vipd_node::timeline::EventTimeline;
+use vipd_vpc::Ec2RequestStamp;
+use vipd_vpc::ec2::Ec2Client;
 use vipd_vpc::private_ips;
 
 use super::leftovers;
@@ -29,23 +29,23 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// give up the VIP.
 const START_WAIT: Duration = Duration::from_secs(2);
 
-pub struct Keeper {
-    pub config: watch::Receiver<InForce>,
-    pub cloud: Arc<Ec2>,
+pub struct PrivateIpTask {
+    pub config: watch::Receiver<ActiveConfig>,
+    pub cloud: Arc<Ec2Client>,
     pub eni: EniId,
-    pub stamp: watch::Receiver<Stamp>,
+    pub stamp: watch::Receiver<Ec2RequestStamp>,
     pub events: mpsc::Sender<Event>,
-    pub timeline: Timeline,
+    pub timeline: EventTimeline,
 }
 
 /// The secondary addresses in use, and a channel that reports which of them are present on the host.
-struct Carried {
+struct SecondaryAddresses {
     ips: Vec<Ipv4Addr>,
-    addresses: Addresses,
+    addresses: KernelVipInterface,
     present: watch::Receiver<BTreeSet<Vip>>,
 }
 
-impl Keeper {
+impl PrivateIpTask {
     /// Spawns the background task, and waits up to `START_WAIT` for its first result.
     pub async fn start(self) {
         let (reported, mut first) = watch::channel(());
@@ -90,21 +90,21 @@ impl Keeper {
     async fn carry(
         &self,
         config: &Config,
-        assigned: &Assigned,
-        pairs: &mut Vec<Pair>,
-        carried: &mut Option<Carried>,
+        assigned: &AssignedPrivateIps,
+        pairs: &mut Vec<ElasticIpMapping>,
+        carried: &mut Option<SecondaryAddresses>,
     ) -> Result<Vec<Ipv4Addr>, String> {
         let ips = assigned.choose(&self.eni, &config.vip.elastic_ips, &config.aws.private_ips, pairs);
         let ips = ips.map_err(|unfit| unfit.to_string())?;
         record(config, &ips, pairs, &self.timeline).await;
         let wanted: Vec<Vip> = ips.iter().filter_map(host_address).collect();
-        let refused = |error: NetError| format!("it cannot set its secondary addresses: {error}");
+        let refused = |error: NetlinkError| format!("it cannot set its secondary addresses: {error}");
         let carried = match carried.take().filter(|carried| carried.ips == ips) {
             Some(same) => carried.insert(same),
             None => {
-                let opened = Addresses::open(&config.vip.interface, wanted.clone(), 0).await;
+                let opened = KernelVipInterface::open(&config.vip.interface, wanted.clone(), 0).await;
                 let (addresses, present) = opened.map_err(refused)?;
-                carried.insert(Carried { ips: ips.clone(), addresses, present })
+                carried.insert(SecondaryAddresses { ips: ips.clone(), addresses, present })
             }
         };
         let present = carried.present.borrow_and_update().clone();
@@ -120,21 +120,28 @@ fn host_address(ip: &Ipv4Addr) -> Option<Vip> {
     format!("{ip}/32").parse().ok()
 }
 
-async fn read_pairs(config: &Config) -> Vec<Pair> {
-    Pair::parse_all(&tokio::fs::read_to_string(config.data_dir.join(PAIRS_FILE)).await.unwrap_or_default())
+async fn read_pairs(config: &Config) -> Vec<ElasticIpMapping> {
+    ElasticIpMapping::parse_all(
+        &tokio::fs::read_to_string(config.data_dir.join(PAIRS_FILE)).await.unwrap_or_default(),
+    )
 }
 
 /// Removes the secondary addresses from a host whose cluster has no Elastic IP any more.
-pub async fn remove_all(config: &Config, timeline: &Timeline) {
+pub async fn remove_all(config: &Config, timeline: &EventTimeline) {
     record(config, &[], &mut read_pairs(config).await, timeline).await;
 }
 
 /// Saves that the Elastic IPs use `ips`, and removes the addresses of those that have left the list. An Elastic IP that has
 /// only changed its address keeps the old one on the host, because its packets arrive there until EC2 has moved it.
-async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>, timeline: &Timeline) {
+async fn record(
+    config: &Config,
+    ips: &[Ipv4Addr],
+    pairs: &mut Vec<ElasticIpMapping>,
+    timeline: &EventTimeline,
+) {
     let mut newer = Vec::new();
     for (allocation, address) in config.vip.elastic_ips.iter().zip(ips) {
-        newer.push(Pair {
+        newer.push(ElasticIpMapping {
             allocation: allocation.clone(),
             address: *address,
             interface: config.vip.interface.clone(),
@@ -160,11 +167,11 @@ async fn record(config: &Config, ips: &[Ipv4Addr], pairs: &mut Vec<Pair>, timeli
 }
 
 /// Returns false if the address stays on the host.
-async fn remove(pair: &Pair, timeline: &Timeline) -> bool {
-    let Pair { allocation, address, interface } = pair;
+async fn remove(pair: &ElasticIpMapping, timeline: &EventTimeline) -> bool {
+    let ElasticIpMapping { allocation, address, interface } = pair;
     let Some(address) = host_address(address) else { return true };
     let on_reset = timeline.on_reset(format!("the Elastic IP {allocation} has left the configuration"));
-    match Addresses::remove_from(interface, address, on_reset).await {
+    match KernelVipInterface::remove_from(interface, address, on_reset).await {
         Ok(true) => {
             tracing::info!(%address, %allocation, "address removed: its Elastic IP has left the configuration")
         }
@@ -177,7 +184,7 @@ async fn remove(pair: &Pair, timeline: &Timeline) -> bool {
     true
 }
 
-async fn until_changed(carried: &mut Option<Carried>) {
+async fn until_changed(carried: &mut Option<SecondaryAddresses>) {
     if let Some(carried) = carried
         && carried.present.changed().await.is_ok()
     {

@@ -9,12 +9,12 @@ use anyhow::Context as _;
 use tokio::sync::watch;
 
 use vipd_config::Config;
-use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
+use vipd_datapath::relay_datapath::{KernelRelay, RelayDatapath as _, RelayError, RelayHostSettings};
 use vipd_doctor_checks::haproxy;
-use vipd_doctor_checks::host::Root;
+use vipd_doctor_checks::host::FilesystemRoot;
 use vipd_engine::decide::{Gate, RelayPlan, RelayView};
-use vipd_model::Secret;
-use vipd_node::relay_task::{self, SecretFile, Task};
+use vipd_model::TunnelSecret;
+use vipd_node::relay_task::{self, RelayTask, TunnelSecretFile};
 use vipd_raft::Consensus;
 
 /// How long vipd waits at exit for the relay to be removed from the kernel.
@@ -24,32 +24,32 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The driver's channels to the relay, and a handle for the cleanup at shutdown.
-pub struct Started {
+pub struct RelayHandles {
     pub plan: watch::Sender<RelayPlan>,
     pub view: watch::Receiver<RelayView>,
-    pub rest: Rest,
+    pub cleanup: RelayCleanup,
 }
 
 #[derive(Clone)]
-pub struct Rest {
+pub struct RelayCleanup {
     kernel: Arc<OnceLock<KernelRelay>>,
     plan: watch::Receiver<RelayPlan>,
 }
 
 /// Starts the relay's task, unless this member is a witness or the relay is disabled.
-pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow::Result<Started> {
+pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow::Result<RelayHandles> {
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
-    let rest = Rest { kernel: Arc::default(), plan: planned.clone() };
+    let rest = RelayCleanup { kernel: Arc::default(), plan: planned.clone() };
     let (own, secret) = (config.own(), load_secrets(config, consensus)?);
-    let mut host = Host {
+    let mut host = RelayHostSettings {
         cluster: config.cluster.clone(),
         member: own.name.clone(),
         address: config.peer_listen,
         secret,
         vips: config.vip.addresses.clone(),
         interface: config.vip.interface.clone(),
-        haproxy_ports: || haproxy::ports(&Root::new("/")),
+        haproxy_ports: || haproxy::ports(&FilesystemRoot::new("/")),
     };
     if own.witness || config.relay_limit.is_zero() {
         // Publish a tunnel secret even though this member runs no relay. The other members start checking secrets only
@@ -57,7 +57,7 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
         consensus.reports().publish_secret(secret);
         let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });
-        return Ok(Started { plan, view, rest });
+        return Ok(RelayHandles { plan, view, cleanup: rest });
     }
     let (consensus, gate, made) = (consensus.clone(), Arc::clone(gate), Arc::clone(&rest.kernel));
     tokio::spawn(async move {
@@ -65,20 +65,21 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
             host.address = own_address(&own.peer, &found).await;
         }
         let (address, kernel) = (host.address, made.get_or_init(|| KernelRelay::new(host)).clone());
-        Task { me: own.name, address, secret, consensus, gate, kernel, plan: planned, view: found }
+        RelayTask { me: own.name, address, secret, consensus, gate, kernel, plan: planned, view: found }
             .run()
             .await;
     });
-    Ok(Started { plan, view, rest })
+    Ok(RelayHandles { plan, view, cleanup: rest })
 }
 
 /// Loads the tunnel secrets from the data directory, and starts a task that saves later changes. Returns this member's
 /// own secret.
-fn load_secrets(config: &Config, consensus: &Consensus) -> anyhow::Result<Secret> {
-    let file = SecretFile::open(&config.data_dir, &config.member).context("drawing the tunnel's secret")?;
+fn load_secrets(config: &Config, consensus: &Consensus) -> anyhow::Result<TunnelSecret> {
+    let file =
+        TunnelSecretFile::open(&config.data_dir, &config.member).context("drawing the tunnel's secret")?;
     let (own, secrets) = (file.own, &consensus.reports().secrets);
     secrets.restore(file.others.clone());
-    tokio::spawn(file.keep(secrets.watch()));
+    tokio::spawn(file.keep_saved(secrets.watch()));
     Ok(own)
 }
 
@@ -114,7 +115,7 @@ pub fn remove_all() -> ExitCode {
     }
 }
 
-impl Rest {
+impl RelayCleanup {
     /// Removes the relay from the kernel, unless clients may still need it.
     pub async fn end(self) {
         let plan = self.plan.borrow().clone();

@@ -12,44 +12,44 @@ use anyhow::Context as _;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
-use vipd_config::{Config, InForce};
-use vipd_engine::decide::Stop;
-use vipd_node::systemd::Systemd;
-use vipd_transport::tls::Credentials;
-use vipd_vpc::ec2::Ec2;
+use vipd_config::{ActiveConfig, Config};
+use vipd_engine::decide::StopScope;
+use vipd_node::systemd::SystemdNotifier;
+use vipd_transport::tls::TlsCredentials;
+use vipd_vpc::ec2::Ec2Client;
 
-use super::log::Filter;
+use super::log::LogFilterHandle;
 
 /// A hung file system must not delay a restart.
 const RESTART_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds the components that a reload has to update.
-pub struct Reloader {
+pub struct ConfigReloader {
     pub path: PathBuf,
     /// Publishes the current configuration to the engine and the health checks.
-    pub in_force: watch::Sender<InForce>,
-    pub cloud: Arc<Ec2>,
+    pub active_config: watch::Sender<ActiveConfig>,
+    pub cloud: Arc<Ec2Client>,
     /// The TLS credentials, or `None` if TLS is disabled.
-    pub credentials: Option<Arc<Credentials>>,
-    pub log: Filter,
+    pub credentials: Option<Arc<TlsCredentials>>,
+    pub log: LogFilterHandle,
 }
 
-impl Reloader {
+impl ConfigReloader {
     /// Reloads on every SIGHUP until the process exits. If `now` is true, also reloads immediately, to handle a SIGHUP
     /// that arrived during startup.
-    pub async fn run(self, mut hangup: Signal, now: bool, systemd: Systemd) {
+    pub async fn run(self, mut hangup: Signal, now: bool, systemd: SystemdNotifier) {
         if now {
             self.reload().await;
         }
         while hangup.recv().await.is_some() {
-            systemd.reloading().await;
+            systemd.notify_reloading().await;
             self.reload().await;
-            systemd.ready().await;
+            systemd.notify_ready().await;
         }
     }
 
     async fn reload(&self) {
-        let before = self.in_force.borrow().clone();
+        let before = self.active_config.borrow().clone();
         let after = match self.take_over(&before).await {
             Ok(after) => after,
             Err(error) => before.refuse(format!("{error:#}")),
@@ -62,11 +62,11 @@ impl Reloader {
             let keys = after.restart.join(", ");
             tracing::warn!("takes a restart, and is as it was until then: {keys}");
         }
-        self.in_force.send_replace(after);
+        self.active_config.send_replace(after);
     }
 
     /// Reads and applies the configuration. If it is invalid, or the TLS files fail to load, nothing changes.
-    async fn take_over(&self, before: &InForce) -> anyhow::Result<InForce> {
+    async fn take_over(&self, before: &ActiveConfig) -> anyhow::Result<ActiveConfig> {
         let newer = read(&self.path).await?;
         let after = before.reload(newer);
         if let Some(credentials) = self.credentials.clone() {
@@ -85,28 +85,28 @@ impl Reloader {
 
 /// Handles a SIGHUP that arrives before this member has joined a cluster, by logging that the reload is deferred. Always
 /// returns `true`, meaning that a reload is pending.
-pub async fn too_early(systemd: &Systemd) -> bool {
-    systemd.reloading().await;
+pub async fn too_early(systemd: &SystemdNotifier) -> bool {
+    systemd.notify_reloading().await;
     tracing::warn!(
         "SIGHUP: this member belongs to no running cluster yet, so the reload waits until it does. A change of [[members]] \
          needs a restart (systemctl restart vipd)"
     );
-    systemd.ready().await;
+    systemd.notify_ready().await;
     true
 }
 
 /// Turns a restart into a stop if the next process would abandon clients. A file that cannot be read changes nothing: it may
 /// be meant for a newer vipd, and the clients are served even if no process comes back.
-pub async fn restart_or_stop(running: &Config, path: &Path) -> Stop {
+pub async fn restart_or_stop(running: &Config, path: &Path) -> StopScope {
     match tokio::time::timeout(RESTART_READ_TIMEOUT, read(path)).await {
         Ok(Ok(newer)) if !running.is_continued_by(&newer) => {
             tracing::warn!(
                 "the restart hands the clients over, because vipd.toml drops an address, changes aws.eni or witness, or \
                  releases the VIP without a majority"
             );
-            Stop::Daemon
+            StopScope::Daemon
         }
-        _ => Stop::Restart,
+        _ => StopScope::Restart,
     }
 }
 

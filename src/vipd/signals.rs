@@ -9,8 +9,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use vipd_engine::decide::Stop;
-use vipd_node::rpc::http::Readiness;
+use vipd_engine::decide::StopScope;
+use vipd_node::rpc::http::MemberReadiness;
 
 const POWER: SignalKind = SignalKind::from_raw(rustix::process::Signal::POWER.as_raw());
 
@@ -27,11 +27,11 @@ pub struct StopSignals {
     interrupt: Signal,
     /// SIGPWR has arrived, and [`Self::received`] has not returned it yet.
     is_shutdown_pending: bool,
-    rejoining: Option<Rejoining>,
+    rejoin_wait: Option<RejoinWait>,
 }
 
-struct Rejoining {
-    readiness: watch::Receiver<Readiness>,
+struct RejoinWait {
+    readiness: watch::Receiver<MemberReadiness>,
     deadline: Instant,
 }
 
@@ -42,37 +42,37 @@ impl StopSignals {
             terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
             interrupt: signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?,
             is_shutdown_pending: false,
-            rejoining: None,
+            rejoin_wait: None,
         })
     }
 
     /// Makes a shutdown of the host wait until this member is in service. After a restart, routes still lead to this
     /// host, and the member can hand them over only when it has a majority and the others' reports again.
-    pub fn defer_shutdown_until_in_service(&mut self, readiness: watch::Receiver<Readiness>) {
-        self.rejoining = Some(Rejoining { readiness, deadline: Instant::now() + REJOIN_WAIT });
+    pub fn defer_shutdown_until_in_service(&mut self, readiness: watch::Receiver<MemberReadiness>) {
+        self.rejoin_wait = Some(RejoinWait { readiness, deadline: Instant::now() + REJOIN_WAIT });
     }
 
     /// Waits for the next signal. No signal is lost if the future is dropped.
-    pub async fn received(&mut self) -> Stop {
+    pub async fn received(&mut self) -> StopScope {
         if !self.is_shutdown_pending {
             let what = tokio::select! {
                 biased;
-                _ = self.power.recv() => Stop::Host,
-                _ = self.terminate.recv() => Stop::Daemon,
-                _ = self.interrupt.recv() => Stop::Restart,
+                _ = self.power.recv() => StopScope::Host,
+                _ = self.terminate.recv() => StopScope::Daemon,
+                _ = self.interrupt.recv() => StopScope::Restart,
             };
-            if what != Stop::Host {
+            if what != StopScope::Host {
                 // A member that stops does not get into service any more.
-                self.rejoining = None;
+                self.rejoin_wait = None;
                 return what;
             }
             self.is_shutdown_pending = true;
         }
-        if let Some(Rejoining { readiness, deadline }) = &mut self.rejoining {
+        if let Some(RejoinWait { readiness, deadline }) = &mut self.rejoin_wait {
             let _ = timeout_at(*deadline, readiness.wait_for(|member| member.not_in_service.is_none())).await;
         }
         self.is_shutdown_pending = false;
-        Stop::Host
+        StopScope::Host
     }
 
     /// Runs a startup phase. A stop signal cancels the phase, whatever it is waiting for.
@@ -85,13 +85,13 @@ impl StopSignals {
     }
 
     /// Returns the signal that is still pending, if any. Every later one exits the process at once.
-    pub async fn finish(mut self) -> anyhow::Result<Option<Stop>> {
+    pub async fn finish(mut self) -> anyhow::Result<Option<StopScope>> {
         for signal in [POWER, SignalKind::terminate(), SignalKind::interrupt()] {
             let always = Arc::new(AtomicBool::new(true));
             signal_hook::flag::register_conditional_shutdown(signal.as_raw_value(), 0, always)
                 .context("cannot handle a stop signal")?;
         }
-        self.rejoining = None;
+        self.rejoin_wait = None;
         Ok(timeout(SIGNAL_DELIVERY, self.received()).await.ok())
     }
 }

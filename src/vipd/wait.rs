@@ -11,17 +11,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use vipd_api::advice::CANNOT_START;
-use vipd_config::file::Version;
-use vipd_config::{ConfigError, Mistake, Reason};
-use vipd_net::NetError;
+use vipd_config::file::FileVersion;
+use vipd_config::{ConfigError, ConfigMistake, ConfigMistakeReason};
+use vipd_net::NetlinkError;
 use vipd_node::rpc::listen::ListenError;
-use vipd_node::systemd::{Pulse, Systemd};
-use vipd_raft::store::{Store, StoreError};
-use vipd_transport::conn::socket::SocketError;
-use vipd_transport::tls::LoadError;
+use vipd_node::systemd::{EventLoopCounter, SystemdNotifier};
+use vipd_raft::store::{RaftStore, StoreError};
+use vipd_transport::conn::socket::UnixSocketError;
+use vipd_transport::tls::TlsLoadError;
 use vipd_vpc::imds::ImdsError;
 
-use super::phases::StartOver;
+use super::phases::SelfRestartRequest;
 
 /// The interval between retries.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,16 +38,16 @@ const HOST_WAIT: Duration = Duration::from_secs(8);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
-pub trait MissingFile: std::fmt::Display {
+pub trait MissingFileError: std::fmt::Display {
     fn is_missing_file(&self) -> bool;
 }
 
-impl MissingFile for ConfigError {
+impl MissingFileError for ConfigError {
     /// True if `vipd.toml` is missing, or if its only mistakes are missing TLS files. Waiting would not fix any other
     /// mistake.
     fn is_missing_file(&self) -> bool {
-        let is_missing = |mistake: &Mistake| match mistake.reason() {
-            Reason::TlsFile { source, .. } => source.kind() == ErrorKind::NotFound,
+        let is_missing = |mistake: &ConfigMistake| match mistake.reason() {
+            ConfigMistakeReason::TlsFile { source, .. } => source.kind() == ErrorKind::NotFound,
             _ => false,
         };
         match self {
@@ -57,7 +57,7 @@ impl MissingFile for ConfigError {
     }
 }
 
-impl MissingFile for LoadError {
+impl MissingFileError for TlsLoadError {
     fn is_missing_file(&self) -> bool {
         matches!(self, Self::Unreadable { source, .. } if source.kind() == ErrorKind::NotFound)
     }
@@ -69,14 +69,14 @@ pub fn is_under_systemd() -> bool {
 
 /// Returns true if restarting vipd may help, because the missing file may still appear. The caller uses this to choose
 /// the exit code: systemd restarts vipd after a general failure, but not after a configuration error.
-pub fn may_succeed_later(error: &impl MissingFile) -> bool {
+pub fn may_succeed_later(error: &impl MissingFileError) -> bool {
     is_under_systemd() && error.is_missing_file()
 }
 
 /// Calls `load`, and retries while its files are missing. If vipd was not started by a service manager, returns the
 /// error immediately instead. `has_waited` is true if an earlier call had to wait, in which case a file may still be
 /// partly written.
-pub fn for_files<T, E: MissingFile>(
+pub fn for_files<T, E: MissingFileError>(
     load: impl FnMut() -> Result<T, E>,
     has_waited: &mut bool,
 ) -> Result<T, E> {
@@ -84,7 +84,7 @@ pub fn for_files<T, E: MissingFile>(
     appear(load, patience, LOOK_INTERVAL, has_waited)
 }
 
-fn appear<T, E: MissingFile>(
+fn appear<T, E: MissingFileError>(
     mut load: impl FnMut() -> Result<T, E>,
     patience: Duration,
     pause: Duration,
@@ -107,16 +107,21 @@ fn appear<T, E: MissingFile>(
 }
 
 /// The wait for what the host lacks. All steps of a start share its time.
-pub struct HostWait {
-    systemd: Systemd,
+pub struct HostResourceWait {
+    systemd: SystemdNotifier,
     deadline: Instant,
     config: PathBuf,
-    config_version: Option<Version>,
+    config_version: Option<FileVersion>,
 }
 
-impl HostWait {
-    pub fn begin(systemd: Systemd, config: PathBuf) -> Self {
-        Self { systemd, deadline: Instant::now() + HOST_WAIT, config_version: Version::of(&config), config }
+impl HostResourceWait {
+    pub fn begin(systemd: SystemdNotifier, config: PathBuf) -> Self {
+        Self {
+            systemd,
+            deadline: Instant::now() + HOST_WAIT,
+            config_version: FileVersion::of(&config),
+            config,
+        }
     }
 
     /// Repeats `attempt` while the host lacks something, if systemd has started vipd. `on_lack` learns what that is.
@@ -135,13 +140,13 @@ impl HostWait {
                 }
             };
             // The operator may have corrected the file instead. Their `systemctl start` then joins this start, which must not fail.
-            if Version::of(&self.config) != self.config_version {
-                return Err(StartOver.into());
+            if FileVersion::of(&self.config) != self.config_version {
+                return Err(SelfRestartRequest.into());
             }
             let lack = format!("{error:#}");
             if known_lack.as_ref() != Some(&lack) {
                 tracing::error!("{lack}; vipd tries again twice a second");
-                self.systemd.status(&format!("{CANNOT_START}{lack}")).await;
+                self.systemd.set_status(&format!("{CANNOT_START}{lack}")).await;
                 on_lack(Some(format!("waits for its host: {lack}")));
                 known_lack = Some(lack);
             }
@@ -160,21 +165,24 @@ pub fn is_lack_of_the_host(error: &anyhow::Error) -> bool {
         Some(ListenError::Unix(_)) => true,
         Some(ListenError::Reflection(_)) => false,
         None => {
-            error.is::<SocketError>()
+            error.is::<UnixSocketError>()
                 || matches!(
                     error.downcast_ref(),
-                    Some(StoreError::Unwritable { .. } | StoreError::Held { .. })
+                    Some(StoreError::Unwritable { .. } | StoreError::Locked { .. })
                 )
-                || matches!(error.downcast_ref(), Some(NetError::NoInterface(_) | NetError::NotPermitted))
+                || matches!(
+                    error.downcast_ref(),
+                    Some(NetlinkError::NoInterface(_) | NetlinkError::NotPermitted)
+                )
         }
     }
 }
 
 /// Opens the store, retrying while the disk is full. Space may become free, for instance when a log is rotated.
 pub async fn for_room(
-    systemd: &Systemd,
-    open: impl Fn() -> Result<Store, StoreError>,
-) -> Result<Store, StoreError> {
+    systemd: &SystemdNotifier,
+    open: impl Fn() -> Result<RaftStore, StoreError>,
+) -> Result<RaftStore, StoreError> {
     // The task that feeds systemd's watchdog. It is needed as soon as vipd has reported readiness.
     let mut feeds = None;
     loop {
@@ -187,10 +195,10 @@ pub async fn for_room(
                          this member takes no part until then",
                         RETRY_INTERVAL.as_secs()
                     );
-                    systemd.status("waits for free space on the disk of data_dir").await;
+                    systemd.set_status("waits for free space on the disk of data_dir").await;
                     // Report readiness now, because systemd aborts a start that takes too long.
-                    systemd.ready().await;
-                    feeds = Some(tokio::spawn(systemd.clone().watch(Pulse::default())));
+                    systemd.notify_ready().await;
+                    feeds = Some(tokio::spawn(systemd.clone().feed_watchdog(EventLoopCounter::default())));
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -242,7 +250,7 @@ mod tests {
         }
     }
 
-    impl MissingFile for LoadError {
+    impl MissingFileError for LoadError {
         fn is_missing_file(&self) -> bool {
             *self == Self::Missing
         }

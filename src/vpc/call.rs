@@ -26,25 +26,25 @@ const ROOT_WITHIN: usize = 512;
 /// The state of one request. It holds the EC2 action, the User-Agent suffix and, for a route change, the fence
 /// (`AttemptFence`).
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(super) struct Ec2CallInterceptor {
     pub(super) action: &'static str,
-    tail: String,
+    user_agent_suffix: String,
     fence: Option<Arc<AttemptFence>>,
     access_key: Arc<OnceLock<String>>,
     signed_at: Arc<Mutex<Option<i64>>>,
-    clock: Arc<Mutex<ClockOffset>>,
+    clock: Arc<Mutex<Ec2ClockOffset>>,
 }
 
 /// How many seconds EC2's clock is ahead of ours, according to the `Date` header of the latest response.
 #[derive(Debug, Default)]
-pub(super) struct ClockOffset {
+pub(super) struct Ec2ClockOffset {
     /// EC2's time minus this machine's wall-clock time.
     pub(super) ahead: Option<i64>,
     /// EC2's time minus the timestamp in the request's signature.
     pub(super) signature_behind: Option<i64>,
 }
 
-impl ClockOffset {
+impl Ec2ClockOffset {
     fn note(&mut self, answer: &HttpResponse, signed_at: Option<i64>) {
         if let Some(theirs) = errors::date(answer) {
             self.ahead = Some(theirs.saturating_sub(errors::wall_seconds()));
@@ -55,23 +55,23 @@ impl ClockOffset {
 
 /// Why this interceptor rejected a request or its response.
 #[derive(Debug, thiserror::Error)]
-enum Stop {
+enum InterceptorError {
     #[error("a request without a body cannot be fenced")]
     NoBody,
     #[error("not a whole answer to {action}, it begins with {begin:?}")]
     NotTheAnswer { action: &'static str, begin: String },
 }
 
-impl Call {
+impl Ec2CallInterceptor {
     pub(super) fn new(
         action: &'static str,
         tail: String,
         fence: Option<Arc<AttemptFence>>,
-        clock: &Arc<Mutex<ClockOffset>>,
+        clock: &Arc<Mutex<Ec2ClockOffset>>,
     ) -> Self {
         Self {
             action,
-            tail,
+            user_agent_suffix: tail,
             fence,
             access_key: Arc::default(),
             signed_at: Arc::default(),
@@ -95,7 +95,8 @@ impl Call {
     }
 
     fn append_tail(&self, request: &mut HttpRequest, header: &'static str) -> Result<(), BoxError> {
-        let agent = format!("{}{}", request.headers().get(header).unwrap_or_default(), self.tail);
+        let agent =
+            format!("{}{}", request.headers().get(header).unwrap_or_default(), self.user_agent_suffix);
         request.headers_mut().try_insert(header, agent)?;
         Ok(())
     }
@@ -112,7 +113,7 @@ fn signature_time(text: &str) -> Option<i64> {
 }
 
 #[dyn_dispatch_hint]
-impl Intercept for Call {
+impl Intercept for Ec2CallInterceptor {
     fn name(&self) -> &'static str {
         "vipd"
     }
@@ -142,7 +143,7 @@ impl Intercept for Call {
         if let Some(fence) = &self.fence {
             // If the body is empty, hyper sends the request without polling the body, which would bypass the fence.
             if request.body().is_end_stream() {
-                return Err(Stop::NoBody.into());
+                return Err(InterceptorError::NoBody.into());
             }
             let inner = mem::replace(request.body_mut(), SdkBody::taken());
             *request.body_mut() = SdkBody::from_body_1_x(FencedBody { inner, fence: Arc::clone(fence) });
@@ -170,6 +171,6 @@ impl Intercept for Call {
             return Ok(());
         }
         let begin = begin.chars().take(60).collect();
-        Err(Stop::NotTheAnswer { action: self.action, begin }.into())
+        Err(InterceptorError::NotTheAnswer { action: self.action, begin }.into())
     }
 }

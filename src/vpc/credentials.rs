@@ -34,27 +34,27 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 /// The credentials of one source. The background task exits when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Cache {
-    fetched: watch::Receiver<Fetched>,
+pub(super) struct CredentialsCache {
+    fetched: watch::Receiver<FetchedCredentials>,
     /// Asks the task for a fetch.
     demand: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
-struct Fetched {
+struct FetchedCredentials {
     /// The result of the last fetch that succeeded.
     credentials: Option<Credentials>,
     /// Why the last fetch failed, if it did.
     failure: Option<String>,
 }
 
-impl Cache {
+impl CredentialsCache {
     /// Creates an empty cache, which fetches nothing before the first request. `signer` has the credentials with which
     /// `source` calls STS, if it does.
-    pub(super) fn new(source: SharedCredentialsProvider, signer: Option<Cache>) -> Self {
-        let (publish, fetched) = watch::channel(Fetched::default());
+    pub(super) fn new(source: SharedCredentialsProvider, signer: Option<CredentialsCache>) -> Self {
+        let (publish, fetched) = watch::channel(FetchedCredentials::default());
         let (demand, demanded) = watch::channel(());
-        let task = Task { source, signer, publish, demanded, cause: String::new() };
+        let task = CredentialsRefreshTask { source, signer, publish, demanded, cause: String::new() };
         tokio::spawn(task.run());
         Self { fetched, demand }
     }
@@ -77,7 +77,8 @@ impl Cache {
         }
         self.demand.send_replace(());
         // Report an earlier failure without waiting. A fetch may take longer than a request's timeout, which would hide the cause.
-        let has_ended = |fetched: &Fetched| fetched.credentials.is_some() || fetched.failure.is_some();
+        let has_ended =
+            |fetched: &FetchedCredentials| fetched.credentials.is_some() || fetched.failure.is_some();
         let fetched = fetched.wait_for(has_ended).await.map_err(CredentialsError::provider_error)?;
         match &fetched.credentials {
             Some(credentials) => Ok(credentials.clone()),
@@ -86,7 +87,7 @@ impl Cache {
     }
 }
 
-impl ProvideCredentials for Cache {
+impl ProvideCredentials for CredentialsCache {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,
@@ -95,18 +96,18 @@ impl ProvideCredentials for Cache {
     }
 }
 
-/// The background task of a [`Cache`]. It makes one fetch at a time.
-struct Task {
+/// The background task of a [`CredentialsCache`]. It makes one fetch at a time.
+struct CredentialsRefreshTask {
     source: SharedCredentialsProvider,
-    signer: Option<Cache>,
-    publish: watch::Sender<Fetched>,
+    signer: Option<CredentialsCache>,
+    publish: watch::Sender<FetchedCredentials>,
     demanded: watch::Receiver<()>,
     /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
     /// the first failure.
     cause: String,
 }
 
-impl Task {
+impl CredentialsRefreshTask {
     async fn run(mut self) {
         let mut pause_end = Instant::now();
         loop {
@@ -138,7 +139,8 @@ impl Task {
         self.demanded.mark_unchanged();
         match result {
             Ok(credentials) => {
-                self.publish.send_replace(Fetched { credentials: Some(credentials), failure: None });
+                self.publish
+                    .send_replace(FetchedCredentials { credentials: Some(credentials), failure: None });
             }
             Err(failure) => {
                 // STS may have refused the credentials of a former role.
@@ -242,19 +244,19 @@ mod tests {
         }
     }
 
-    fn empty(response: Response) -> (Cache, Source) {
+    fn empty(response: Response) -> (CredentialsCache, Source) {
         let source = Source { requests: Arc::default(), response: Arc::new(Mutex::new(response)) };
-        (Cache::new(SharedCredentialsProvider::new(source.clone()), None), source)
+        (CredentialsCache::new(SharedCredentialsProvider::new(source.clone()), None), source)
     }
 
-    async fn filled(life: Duration) -> (Cache, Source) {
+    async fn filled(life: Duration) -> (CredentialsCache, Source) {
         let (cache, source) = empty(Response::Valid(life));
         cache.credentials().await.unwrap();
         (cache, source)
     }
 
     /// Returns the access key that a request gets without any wait.
-    fn key(cache: &Cache) -> String {
+    fn key(cache: &CredentialsCache) -> String {
         cache.credentials().now_or_never().expect("no wait").unwrap().access_key_id().to_owned()
     }
 

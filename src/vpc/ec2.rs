@@ -22,19 +22,20 @@ use aws_sdk_ec2::types::{AttributeBooleanValue, Filter, NetworkInterface, RouteT
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
-use super::call::{Call, ClockOffset};
-use super::credentials::Cache;
-use super::errors::{Attempt, Effect, Failure};
+use super::call::{Ec2CallInterceptor, Ec2ClockOffset};
+use super::credentials::CredentialsCache;
+use super::errors::{Ec2CallFailure, FailedCallContext, FailedCallEffect};
 use super::fence::AttemptFence;
-use super::http::{IDLE_MAX, Network};
-use super::offload::Offload;
+use super::http::{AwsHttpTransport, IDLE_MAX};
+use super::offload::FutureOffloader;
 use super::own_vpc::OwnVpc;
-use super::proxy::Proxy;
-use super::tables::{PAGE_SIZES, Tables, of_vpc};
+use super::proxy::HttpProxySelector;
+use super::tables::{PAGE_SIZES, RouteTableSelector, of_vpc};
 use super::{
-    Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb, imds, routes, user_agent,
+    Cloud, CloudError, Ec2RequestStamp, ObservedRoutes, RouteSwap, SubnetZones, SwapAction, SwapOutcome,
+    imds, routes, user_agent,
 };
-use vipd_cloud_traits::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_config::AwsConfig;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::ASSOCIATION_TIMEOUT;
@@ -52,7 +53,7 @@ const PAGES_MAX: usize = 100;
 
 /// Describes a completed request, for the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Request {
+pub struct Ec2RequestMetrics {
     /// The name of the EC2 action, such as `ReplaceRoute`.
     pub operation: &'static str,
     /// `ok`, `fenced`, or [`CloudError::label`].
@@ -62,27 +63,27 @@ pub struct Request {
 }
 
 /// A callback that runs on the caller's task after each request completes. It must not block.
-pub type OnRequest = Arc<dyn Fn(Request) + Send + Sync>;
+pub type Ec2RequestCallback = Arc<dyn Fn(Ec2RequestMetrics) + Send + Sync>;
 
 /// An EC2 client for one region and one set of credentials.
 ///
 /// Reads and swaps use one client with one set of timeouts, so that they share their warm connections. The SDK's
 /// retries are disabled.
-pub struct Ec2 {
+pub struct Ec2Client {
     /// The client for calls about route tables.
     client: Client,
     /// The client for calls about this member's own interface. It uses the instance's credentials, even if the tables
     /// belong to another account.
     own: Client,
     /// The instance's credentials, and those of the assumed role. Empty if the caller supplied them through `with_config`.
-    credentials: Vec<Cache>,
+    credentials: Vec<CredentialsCache>,
     cluster: Name,
     member: Name,
     vips: Vec<Vip>,
     elastic_ips: Vec<AllocationId>,
     /// True if vipd assumes a role to access tables in another account. That account may name the zones differently.
     assumes_role: bool,
-    tables: Mutex<Arc<Tables>>,
+    tables: Mutex<Arc<RouteTableSelector>>,
     /// The VPC of the managed tables. It is set by the first read that finds a table.
     vpc: OnceLock<String>,
     own_vpc: OwnVpc,
@@ -93,15 +94,15 @@ pub struct Ec2 {
     may_ask_imds: bool,
     region: Option<String>,
     endpoint: String,
-    network: Network,
-    offload: Offload,
+    network: AwsHttpTransport,
+    offload: FutureOffloader,
     timeout: Duration,
     read_deadline: Duration,
-    on_request: OnRequest,
-    clock: Arc<Mutex<ClockOffset>>,
+    on_request: Ec2RequestCallback,
+    clock: Arc<Mutex<Ec2ClockOffset>>,
 }
 
-impl Ec2 {
+impl Ec2Client {
     /// Creates a client for the region in `config`, falling back to the region from IMDS. Credentials come from the
     /// default AWS provider chain: environment, profile, web identity, container, instance. If `assume_role_arn` is
     /// set, they are used to assume that role. The credentials are not validated until the first request.
@@ -110,44 +111,47 @@ impl Ec2 {
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Result<Ec2, imds::ImdsError> {
+    ) -> Result<Ec2Client, imds::ImdsError> {
         Self::connect_with(aws_config::defaults(super::behavior_version()), config, cluster, member, vips)
             .await
     }
 
-    /// Like [`Ec2::connect`], but `loader` may name another source of credentials, or another endpoint for STS.
+    /// Like [`Ec2Client::connect`], but `loader` may name another source of credentials, or another endpoint for STS.
     pub async fn connect_with(
         loader: ConfigLoader,
         config: &AwsConfig,
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Result<Ec2, imds::ImdsError> {
+    ) -> Result<Ec2Client, imds::ImdsError> {
         let region = match &config.region {
             Some(region) => region.clone(),
             None => imds::region(None).await?,
         };
-        let proxy = Some(config).filter(|c| c.use_proxy).and_then(|_| Proxy::of_environment()).map(Arc::new);
-        let network = Network::new(proxy, config.attempt_timeout);
+        let proxy = Some(config)
+            .filter(|c| c.use_proxy)
+            .and_then(|_| HttpProxySelector::of_environment())
+            .map(Arc::new);
+        let network = AwsHttpTransport::new(proxy, config.attempt_timeout);
         let loader = loader.region(Region::new(region)).http_client(network.credentials_client());
         let mut credentials = Vec::new();
         let mut own = loader.identity_cache(IdentityCache::no_cache()).load().await;
         if let Some(source) = own.credentials_provider() {
-            let cache = Cache::new(source, None);
+            let cache = CredentialsCache::new(source, None);
             own = signed_by(&own, &cache);
             credentials.push(cache);
         }
         let mut for_tables = own.clone();
         if let Some(role) = &config.assume_role_arn {
             let source = assume(&own, role, config.assume_role_external_id.as_deref(), cluster, member).await;
-            let cache = Cache::new(source, credentials.first().cloned());
+            let cache = CredentialsCache::new(source, credentials.first().cloned());
             for_tables = signed_by(&own, &cache);
             credentials.push(cache);
         }
         let http = network.ec2_client();
         let for_tables = for_tables.into_builder().http_client(http.clone()).build();
         let ec2 = Self::new(network, &for_tables, config, cluster, member, vips);
-        Ok(Ec2 { own: client(&own, config, http), credentials, may_ask_imds: true, ..ec2 })
+        Ok(Ec2Client { own: client(&own, config, http), credentials, may_ask_imds: true, ..ec2 })
     }
 
     /// Creates a client with the region, credentials and HTTP client (if any) from `sdk`. The timeout and retry
@@ -158,22 +162,22 @@ impl Ec2 {
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Ec2 {
-        Self::new(Network::new(None, config.attempt_timeout), sdk, config, cluster, member, vips)
+    ) -> Ec2Client {
+        Self::new(AwsHttpTransport::new(None, config.attempt_timeout), sdk, config, cluster, member, vips)
     }
 
     fn new(
-        network: Network,
+        network: AwsHttpTransport,
         sdk: &SdkConfig,
         config: &AwsConfig,
         cluster: &Name,
         member: &Name,
         vips: &[Vip],
-    ) -> Ec2 {
+    ) -> Ec2Client {
         let region = sdk.region().map(ToString::to_string);
         let named = region.as_deref().unwrap_or("no region");
         let client = client(sdk, config, sdk.http_client().unwrap_or_else(|| network.ec2_client()));
-        Ec2 {
+        Ec2Client {
             own: client.clone(),
             client,
             credentials: Vec::new(),
@@ -182,7 +186,7 @@ impl Ec2 {
             vips: vips.to_vec(),
             elastic_ips: Vec::new(),
             assumes_role: config.assume_role_arn.is_some(),
-            tables: Mutex::new(Arc::new(Tables::of(config))),
+            tables: Mutex::new(Arc::new(RouteTableSelector::of(config))),
             vpc: OnceLock::new(),
             turn: tokio::sync::Mutex::default(),
             own_vpc: OwnVpc::default(),
@@ -191,7 +195,7 @@ impl Ec2 {
             endpoint: config.endpoint_url.clone().unwrap_or_else(|| format!("the EC2 endpoint of {named}")),
             region,
             network,
-            offload: Offload::default(),
+            offload: FutureOffloader::default(),
             timeout: config.attempt_timeout,
             read_deadline: READ_DEADLINE,
             on_request: Arc::new(|_| {}),
@@ -201,34 +205,34 @@ impl Ec2 {
 
     /// Changes which tables are read. Other changes in `config` are ignored.
     pub fn set_tables(&self, config: &AwsConfig) {
-        *self.tables.lock() = Arc::new(Tables::of(config));
+        *self.tables.lock() = Arc::new(RouteTableSelector::of(config));
     }
 
-    fn tables_now(&self) -> Arc<Tables> {
+    fn tables_now(&self) -> Arc<RouteTableSelector> {
         Arc::clone(&self.tables.lock())
     }
 
     /// Sets the callback that runs after each request completes.
-    pub fn on_request(mut self, f: OnRequest) -> Ec2 {
+    pub fn on_request(mut self, f: Ec2RequestCallback) -> Ec2Client {
         self.on_request = f;
         self
     }
 
     /// Sets the Elastic IPs that each read includes.
-    pub fn with_elastic_ips(mut self, elastic_ips: &[AllocationId]) -> Ec2 {
+    pub fn with_elastic_ips(mut self, elastic_ips: &[AllocationId]) -> Ec2Client {
         self.elastic_ips = elastic_ips.to_vec();
         self
     }
 
     /// Sets how long a read of all route tables may take. The default is [`READ_DEADLINE`].
-    pub fn read_within(mut self, longest: Duration) -> Ec2 {
+    pub fn read_within(mut self, longest: Duration) -> Ec2Client {
         self.read_deadline = longest;
         self
     }
 
     /// Makes `n` small concurrent reads (at most 64). This keeps one connection open per read. Waits for all reads to
     /// finish, and then returns the first error, if any.
-    pub async fn warm(&self, n: usize, stamp: Stamp) -> Result<(), CloudError> {
+    pub async fn warm(&self, n: usize, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
         let Some(filter) = self.tables_now().filters().into_iter().next() else {
             return Ok(());
         };
@@ -251,18 +255,18 @@ impl Ec2 {
     }
 
     /// The VPC of the managed tables. `None` if no managed table exists.
-    async fn vpc_of_tables(&self, stamp: Stamp) -> Result<Option<&String>, CloudError> {
+    async fn vpc_of_tables(&self, stamp: Ec2RequestStamp) -> Result<Option<&String>, CloudError> {
         if self.vpc.get().is_none() {
             self.in_time(self.read_by_id_and_tag(&self.tables_now(), stamp)).await?;
         }
         Ok(self.own_vpc.get().or(self.vpc.get()))
     }
 
-    async fn tables_of(&self, vpc: &str, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+    async fn tables_of(&self, vpc: &str, stamp: Ec2RequestStamp) -> Result<Vec<RouteTable>, CloudError> {
         self.in_time(self.read(&self.tables_now(), of_vpc(vpc), stamp)).await
     }
 
-    async fn interface(&self, eni: &EniId, stamp: Stamp) -> Result<NetworkInterface, CloudError> {
+    async fn interface(&self, eni: &EniId, stamp: Ec2RequestStamp) -> Result<NetworkInterface, CloudError> {
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let request = self.own.describe_network_interfaces().network_interface_ids(eni.as_str());
         let send = request.customize().interceptor(call.clone()).send();
@@ -277,11 +281,16 @@ impl Ec2 {
 
     /// Disables the source/dest check on `eni`. No permit is needed, because a member only ever does this to its own
     /// interface (FENCING.md, F-a).
-    pub async fn fix_source_dest_check(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
+    pub async fn fix_source_dest_check(&self, eni: &EniId, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
         Ok(self.switch_check_off(eni, DryRun::No, stamp).await?)
     }
 
-    async fn switch_check_off(&self, eni: &EniId, dry: DryRun, stamp: Stamp) -> Result<(), Failure> {
+    async fn switch_check_off(
+        &self,
+        eni: &EniId,
+        dry: DryRun,
+        stamp: Ec2RequestStamp,
+    ) -> Result<(), Ec2CallFailure> {
         let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
         let off = AttributeBooleanValue::builder().value(false).build();
         let request = self.own.modify_network_interface_attribute().set_dry_run(dry.parameter());
@@ -290,8 +299,13 @@ impl Ec2 {
         self.run(&call, send).await.map(drop)
     }
 
-    fn call(&self, action: &'static str, stamp: Stamp) -> Call {
-        Call::new(action, user_agent::tail(&self.cluster, &self.member, stamp), None, &self.clock)
+    fn call(&self, action: &'static str, stamp: Ec2RequestStamp) -> Ec2CallInterceptor {
+        Ec2CallInterceptor::new(
+            action,
+            user_agent::suffix(&self.cluster, &self.member, stamp),
+            None,
+            &self.clock,
+        )
     }
 
     async fn page(
@@ -299,8 +313,8 @@ impl Ec2 {
         filter: Filter,
         size: i32,
         token: Option<String>,
-        stamp: Stamp,
-    ) -> Result<DescribeRouteTablesOutput, Failure> {
+        stamp: Ec2RequestStamp,
+    ) -> Result<DescribeRouteTablesOutput, Ec2CallFailure> {
         let call = self.call(DESCRIBE, stamp);
         let request = self.client.describe_route_tables().filters(filter).max_results(size);
         let request = request.set_next_token(token).customize().interceptor(call.clone());
@@ -319,14 +333,18 @@ impl Ec2 {
     }
 
     /// Reads the managed tables with as few requests as possible.
-    async fn read_managed(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+    async fn read_managed(
+        &self,
+        tables: &RouteTableSelector,
+        stamp: Ec2RequestStamp,
+    ) -> Result<Vec<RouteTable>, CloudError> {
         if let Some(whole_vpc) = tables.whole_vpc() {
             match self.page(whole_vpc, tables.page_size(), None, stamp).await {
                 Ok(page) if next_token(&page).is_none() => {
                     return Ok(tables.select(page.route_tables.unwrap_or_default()));
                 }
                 Ok(_first_of_several) => tables.note_vpc_too_large(),
-                Err(Failure { error: CloudError::Timeout { .. }, .. }) => tables.note_vpc_too_slow(),
+                Err(Ec2CallFailure { error: CloudError::Timeout { .. }, .. }) => tables.note_vpc_too_slow(),
                 Err(failure) if failure.is_page_too_large() => tables.note_vpc_too_large(),
                 Err(failure) => return Err(failure.error),
             }
@@ -335,7 +353,11 @@ impl Ec2 {
     }
 
     /// Reads the tables by id and by tag, in parallel. A table that matches both an id and the tag is returned twice.
-    async fn read_by_id_and_tag(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+    async fn read_by_id_and_tag(
+        &self,
+        tables: &RouteTableSelector,
+        stamp: Ec2RequestStamp,
+    ) -> Result<Vec<RouteTable>, CloudError> {
         let reads = tables.filters().into_iter().map(|filter| self.read(tables, filter, stamp));
         let found: Vec<RouteTable> = try_join_all(reads).await?.into_iter().flatten().collect();
         let found = self.own_vpc.select(found, &tables.listed, Box::pin(self.ask_own_vpc(stamp))).await;
@@ -347,7 +369,7 @@ impl Ec2 {
     }
 
     /// Asks EC2 for the VPC of `aws.eni`. Falls back to IMDS, so the IAM role does not have to allow that EC2 call.
-    async fn ask_own_vpc(&self, stamp: Stamp) -> Option<String> {
+    async fn ask_own_vpc(&self, stamp: Ec2RequestStamp) -> Option<String> {
         if let Some(eni) = &self.eni
             && let Ok(facts) = self.eni_facts(eni, stamp).await
         {
@@ -363,9 +385,9 @@ impl Ec2 {
     /// smaller page size.
     async fn read(
         &self,
-        tables: &Tables,
+        tables: &RouteTableSelector,
         filter: Filter,
-        stamp: Stamp,
+        stamp: Ec2RequestStamp,
     ) -> Result<Vec<RouteTable>, CloudError> {
         loop {
             let size = tables.page_size();
@@ -376,7 +398,12 @@ impl Ec2 {
         }
     }
 
-    async fn pages(&self, filter: &Filter, size: i32, stamp: Stamp) -> Result<Vec<RouteTable>, Failure> {
+    async fn pages(
+        &self,
+        filter: &Filter,
+        size: i32,
+        stamp: Ec2RequestStamp,
+    ) -> Result<Vec<RouteTable>, Ec2CallFailure> {
         let mut tables = Vec::new();
         let mut token = None;
         for _ in 0..PAGES_MAX {
@@ -388,19 +415,24 @@ impl Ec2 {
             }
         }
         let message = format!("more than {PAGES_MAX} pages of route tables");
-        Err(Failure::of(CloudError::Garbled { action: DESCRIBE, message }))
+        Err(Ec2CallFailure::of(CloudError::Garbled { action: DESCRIBE, message }))
     }
 
     /// Sends the request for `swap`, without retrying. Returns EC2's request id.
-    async fn send(&self, swap: &Swap, dry: DryRun, call: Call) -> Result<Option<String>, Failure> {
+    async fn send(
+        &self,
+        swap: &RouteSwap,
+        dry: DryRun,
+        call: Ec2CallInterceptor,
+    ) -> Result<Option<String>, Ec2CallFailure> {
         let id = swap.route.id();
         let (v4, v6) = match swap.route.vip() {
             Some(vip) if vip.ip().is_ipv4() => (Some(vip.to_string()), None),
             vip => (None, vip.map(|vip| vip.to_string())),
         };
         let dry = dry.parameter();
-        match swap.verb {
-            Verb::Replace => {
+        match swap.action {
+            SwapAction::Replace => {
                 let request = self.client.replace_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
@@ -408,7 +440,7 @@ impl Ec2 {
                 let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
                 Ok(output.request_id().and_then(request_id))
             }
-            Verb::Create => {
+            SwapAction::Create => {
                 let request = self.client.create_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
@@ -417,7 +449,7 @@ impl Ec2 {
                 Ok(output.request_id().and_then(request_id))
             }
             // Set AllowReassociation explicitly, because its default depends on the account.
-            Verb::Associate(private_ip) => {
+            SwapAction::Associate(private_ip) => {
                 let request = self.own.associate_address().allocation_id(id).allow_reassociation(true);
                 let request = request.private_ip_address(private_ip.to_string()).set_dry_run(dry);
                 let timeouts = TimeoutConfig::builder().connect_timeout(self.timeout);
@@ -431,16 +463,20 @@ impl Ec2 {
         }
     }
 
-    fn timeout_of(&self, call: &Call) -> Duration {
-        if call.action == Verb::ASSOCIATE { self.timeout.max(ASSOCIATION_TIMEOUT) } else { self.timeout }
+    fn timeout_of(&self, call: &Ec2CallInterceptor) -> Duration {
+        if call.action == SwapAction::ASSOCIATE {
+            self.timeout.max(ASSOCIATION_TIMEOUT)
+        } else {
+            self.timeout
+        }
     }
 
     /// Runs one request to completion, shuts its `AttemptFence` so that no more bytes can leave, and calls `on_request`.
     async fn run<T, E>(
         &self,
-        call: &Call,
+        call: &Ec2CallInterceptor,
         send: impl Future<Output = Result<T, SdkError<E>>>,
-    ) -> Result<T, Failure>
+    ) -> Result<T, Ec2CallFailure>
     where
         E: std::error::Error + ProvideErrorMetadata + 'static,
     {
@@ -452,7 +488,7 @@ impl Ec2 {
         let answer = send.await;
         let took = clock::now().since(started);
         let result = answer.map_err(|error| {
-            let attempt = Attempt {
+            let attempt = FailedCallContext {
                 action: call.action,
                 endpoint: &self.endpoint,
                 timeout: self.timeout_of(call),
@@ -464,14 +500,14 @@ impl Ec2 {
             self.renew_if_refused(call, &mut failure.error);
             failure
         });
-        let outcome = result.as_ref().err().map_or("ok", Failure::label);
-        (self.on_request)(Request { operation: call.action, outcome, took });
+        let outcome = result.as_ref().err().map_or("ok", Ec2CallFailure::label);
+        (self.on_request)(Ec2RequestMetrics { operation: call.action, outcome, took });
         result
     }
 
     /// Asks for new credentials if EC2 has refused those of `call`. A denial counts too, because the instance may have
     /// another role by now. If the last renewal has failed, adds its cause to `error`.
-    fn renew_if_refused(&self, call: &Call, error: &mut CloudError) {
+    fn renew_if_refused(&self, call: &Ec2CallInterceptor, error: &mut CloudError) {
         let Some(access_key) = call.access_key() else { return };
         if !matches!(error, CloudError::Credentials { .. } | CloudError::Unauthorized { .. }) {
             return;
@@ -486,7 +522,7 @@ impl Ec2 {
     }
 }
 
-impl Ec2 {
+impl Ec2Client {
     /// Lets the thread's other tasks run between two swaps. A move begins with up to fifty, and each takes a while to build and
     /// sign. The clients do not wait for them, but for the address and the forwarding.
     async fn wait_for_turn(&self) {
@@ -495,8 +531,12 @@ impl Ec2 {
     }
 }
 
-impl Cloud for Ec2 {
-    async fn read_routes(&self, interfaces: &[EniId], stamp: Stamp) -> Result<ObservedRoutes, CloudError> {
+impl Cloud for Ec2Client {
+    async fn read_routes(
+        &self,
+        interfaces: &[EniId],
+        stamp: Ec2RequestStamp,
+    ) -> Result<ObservedRoutes, CloudError> {
         let tables = self.tables_now();
         let (found, elastic_ips) = tokio::join!(
             self.in_time(self.read_managed(&tables, stamp)),
@@ -512,34 +552,34 @@ impl Cloud for Ec2 {
         Ok(observed)
     }
 
-    async fn read_zones(&self, stamp: Stamp) -> Result<SubnetZones, CloudError> {
+    async fn read_zones(&self, stamp: Ec2RequestStamp) -> Result<SubnetZones, CloudError> {
         self.subnet_zones(stamp).await
     }
 
-    async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
+    async fn swap(&self, swap: RouteSwap, permit: Permit, gate: Arc<Gate>) -> SwapOutcome {
         self.wait_for_turn().await;
         // Fail early if the gate is closed, to avoid connecting and signing. The decisive check is made when the body
         // is sent.
         if let Err(fenced) = gate.check(&permit, clock::now()) {
-            return Outcome::Fenced(fenced);
+            return SwapOutcome::Fenced(fenced);
         }
-        let stamp = Stamp { term: permit.term(), epoch: permit.epoch() };
-        let tail = user_agent::tail(&self.cluster, &self.member, stamp);
+        let stamp = Ec2RequestStamp { term: permit.term(), epoch: permit.epoch() };
+        let tail = user_agent::suffix(&self.cluster, &self.member, stamp);
         let fence = Arc::new(AttemptFence::new(permit, gate));
-        let call = Call::new(swap.verb.action(), tail, Some(fence), &self.clock);
+        let call = Ec2CallInterceptor::new(swap.action.api_name(), tail, Some(fence), &self.clock);
         match self.send(&swap, DryRun::No, call).await {
-            Ok(request_id) => Outcome::Done { request_id },
-            Err(Failure { error, effect, .. }) => match effect {
-                Effect::Fenced(fenced) => Outcome::Fenced(fenced),
-                Effect::Nothing => Outcome::Refused(error),
-                Effect::Unknown => Outcome::Unknown(error),
+            Ok(request_id) => SwapOutcome::Done { request_id },
+            Err(Ec2CallFailure { error, effect, .. }) => match effect {
+                FailedCallEffect::Fenced(fenced) => SwapOutcome::Fenced(fenced),
+                FailedCallEffect::Nothing => SwapOutcome::Refused(error),
+                FailedCallEffect::Unknown => SwapOutcome::Unknown(error),
             },
         }
     }
 
-    async fn dry_run(&self, swap: Swap, stamp: Stamp) -> Result<(), CloudError> {
-        match self.send(&swap, DryRun::Yes, self.call(swap.verb.action(), stamp)).await {
-            Ok(_) => Err(CloudError::DryRunIgnored { action: swap.verb.action() }),
+    async fn dry_run(&self, swap: RouteSwap, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
+        match self.send(&swap, DryRun::Yes, self.call(swap.action.api_name(), stamp)).await {
+            Ok(_) => Err(CloudError::DryRunIgnored { action: swap.action.api_name() }),
             Err(failure) if failure.is_dry_run_yes() => Ok(()),
             Err(failure) => Err(failure.error),
         }
@@ -605,6 +645,6 @@ async fn assume(
     SharedCredentialsProvider::new(provider.build().await)
 }
 
-fn signed_by(sdk: &SdkConfig, cache: &Cache) -> SdkConfig {
+fn signed_by(sdk: &SdkConfig, cache: &CredentialsCache) -> SdkConfig {
     sdk.to_builder().credentials_provider(SharedCredentialsProvider::new(cache.clone())).build()
 }

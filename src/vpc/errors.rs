@@ -10,7 +10,7 @@ use aws_smithy_types::date_time::Format;
 use http_body_util::LengthLimitError;
 
 use super::CloudError;
-use vipd_engine::decide::Fenced;
+use vipd_engine::decide::FencingReason;
 use vipd_model::millis;
 use vipd_runtime::{causes, clock};
 
@@ -26,34 +26,34 @@ const SKEW_MAX: Duration = Duration::from_mins(5);
 
 /// A failed call.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct Ec2CallFailure {
     pub(super) error: CloudError,
-    pub(super) effect: Effect,
+    pub(super) effect: FailedCallEffect,
     /// The answer was longer than `http::ANSWER_MAX_BYTES`.
     pub(super) is_too_long: bool,
 }
 
 /// Whether a failed call may have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Effect {
+pub(super) enum FailedCallEffect {
     /// The fence stopped the call before any byte was sent.
-    Fenced(Fenced),
+    Fenced(FencingReason),
     /// The call had no effect: EC2 refused it, or nothing was sent.
     Nothing,
     /// EC2 may have executed the call, or may still do so.
     Unknown,
 }
 
-impl From<Failure> for CloudError {
-    fn from(failure: Failure) -> Self {
+impl From<Ec2CallFailure> for CloudError {
+    fn from(failure: Ec2CallFailure) -> Self {
         failure.error
     }
 }
 
-impl Failure {
+impl Ec2CallFailure {
     /// Wraps an error that was detected after EC2's response had been read in full.
     pub(super) fn of(error: CloudError) -> Self {
-        Self { error, effect: Effect::Unknown, is_too_long: false }
+        Self { error, effect: FailedCallEffect::Unknown, is_too_long: false }
     }
 
     /// Returns true if the response was too long or timed out, so that a smaller page size might succeed.
@@ -64,9 +64,9 @@ impl Failure {
     /// Returns this failure's label value for the `vipd_ec2_requests_total` metric.
     pub(super) fn label(&self) -> &'static str {
         match self.effect {
-            Effect::Fenced(_) => "fenced",
-            Effect::Nothing if self.is_dry_run_yes() => "ok",
-            Effect::Nothing | Effect::Unknown => self.error.into_str(),
+            FailedCallEffect::Fenced(_) => "fenced",
+            FailedCallEffect::Nothing if self.is_dry_run_yes() => "ok",
+            FailedCallEffect::Nothing | FailedCallEffect::Unknown => self.error.into_str(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Failure {
 
 /// Facts about the call that failed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt<'a> {
+pub(super) struct FailedCallContext<'a> {
     pub(super) action: &'static str,
     pub(super) endpoint: &'a str,
     pub(super) timeout: Duration,
@@ -90,18 +90,18 @@ pub(super) struct Attempt<'a> {
     pub(super) nothing_left: bool,
 }
 
-impl Attempt<'_> {
-    pub(super) fn failure<E>(&self, error: &SdkError<E>) -> Failure
+impl FailedCallContext<'_> {
+    pub(super) fn failure<E>(&self, error: &SdkError<E>) -> Ec2CallFailure
     where
         E: Error + ProvideErrorMetadata + 'static,
     {
-        let effect = match causes::find::<Fenced>(error) {
-            Some(fenced) if self.nothing_left => Effect::Fenced(*fenced),
-            None if self.nothing_left => Effect::Nothing,
+        let effect = match causes::find::<FencingReason>(error) {
+            Some(fenced) if self.nothing_left => FailedCallEffect::Fenced(*fenced),
+            None if self.nothing_left => FailedCallEffect::Nothing,
             Some(_) | None => said_no(error),
         };
         let is_too_long = causes::find::<LengthLimitError>(error).is_some();
-        Failure { error: self.meaning(error), effect, is_too_long }
+        Ec2CallFailure { error: self.meaning(error), effect, is_too_long }
     }
 
     fn meaning<E>(&self, error: &SdkError<E>) -> CloudError
@@ -210,16 +210,18 @@ fn is_throttle(code: &str) -> bool {
     .contains(&code)
 }
 
-/// Returns `Effect::Nothing` if EC2 definitely refused the call. That requires either a 4xx status with an EC2 error
+/// Returns `FailedCallEffect::Nothing` if EC2 definitely refused the call. That requires either a 4xx status with an EC2 error
 /// code, or a throttling error (status 503). After any other response, especially an internal error, the call may have
 /// taken effect.
-fn said_no<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Effect {
+fn said_no<E: ProvideErrorMetadata>(error: &SdkError<E>) -> FailedCallEffect {
     let SdkError::ServiceError(answer) = error else {
-        return Effect::Unknown;
+        return FailedCallEffect::Unknown;
     };
     match answer.err().meta().code() {
-        Some(code) if answer.raw().status().is_client_error() || is_throttle(code) => Effect::Nothing,
-        Some(_) | None => Effect::Unknown,
+        Some(code) if answer.raw().status().is_client_error() || is_throttle(code) => {
+            FailedCallEffect::Nothing
+        }
+        Some(_) | None => FailedCallEffect::Unknown,
     }
 }
 

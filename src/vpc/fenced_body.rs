@@ -58,9 +58,9 @@ mod tests {
     use std::future::poll_fn;
     use std::time::Duration;
 
-    use super::super::fence::Over;
+    use super::super::fence::AttemptEndedError;
     use super::*;
-    use vipd_engine::decide::{Fenced, Gate, Permit};
+    use vipd_engine::decide::{FencingReason, Gate, Permit};
     use vipd_model::{Epoch, Term};
     use vipd_runtime::clock;
 
@@ -112,7 +112,7 @@ mod tests {
         assert_matches!(poll(&mut body).await, Some(Ok(_)));
         gate.set(None);
         let error = poll(&mut body).await.expect("a frame").expect_err("fenced");
-        assert_eq!(error.downcast_ref::<Fenced>(), Some(&Fenced::Closed));
+        assert_eq!(error.downcast_ref::<FencingReason>(), Some(&FencingReason::Closed));
         assert!(!body.fence.shut(), "the first frame was sent");
     }
 
@@ -121,7 +121,7 @@ mod tests {
         let (_gate, mut body) = body();
         assert!(body.fence.shut());
         let error = poll(&mut body).await.expect("a frame").expect_err("over");
-        assert!(error.is::<Over>());
+        assert!(error.is::<AttemptEndedError>());
         assert!(body.fence.shut(), "still no frame was sent");
     }
 }

@@ -26,10 +26,10 @@ use aws_smithy_runtime_api::http::StatusCode;
 use aws_smithy_types::body::SdkBody;
 use http_body_util::BodyExt as _;
 
-use super::ec2::Ec2;
+use super::ec2::Ec2Client;
 use super::http::bounded;
-use super::{Cloud, CloudError, Fenced, Outcome, Stamp, Swap, Verb};
-use vipd_cloud_traits::inspect::Inspect as _;
+use super::{Cloud, CloudError, Ec2RequestStamp, FencingReason, RouteSwap, SwapAction, SwapOutcome};
+use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_config::{AwsConfig, SourceDestCheck};
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Vip};
@@ -38,7 +38,7 @@ use vipd_runtime::clock;
 /// The maximum length of an error text that is built from a response.
 const TEXT_MAX: usize = 2000;
 
-const STAMP: Stamp = Stamp { term: Term(7), epoch: Epoch(93) };
+const STAMP: Ec2RequestStamp = Ec2RequestStamp { term: Term(7), epoch: Epoch(93) };
 
 /// An HTTP client that returns the same response to every request.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl FixedResponse {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
-    fn ec2(&self) -> Ec2 {
+    fn ec2(&self) -> Ec2Client {
         let credentials = Credentials::new("AKIDEXAMPLE", "secret", None, None, "test");
         let sdk = SdkConfig::builder()
             .behavior_version(super::behavior_version())
@@ -98,7 +98,7 @@ impl FixedResponse {
             reconcile: Duration::from_secs(10),
             warm_connections: 8,
         };
-        Ec2::with_config(&sdk, &config, &"edge".parse().unwrap(), &"az-a".parse().unwrap(), &vips())
+        Ec2Client::with_config(&sdk, &config, &"edge".parse().unwrap(), &"az-a".parse().unwrap(), &vips())
     }
 }
 
@@ -106,9 +106,9 @@ fn vips() -> [Vip; 2] {
     ["192.168.77.10/32".parse().unwrap(), "fd00:77::10/128".parse().unwrap()]
 }
 
-fn swap(verb: Verb) -> Swap {
+fn swap(verb: SwapAction) -> RouteSwap {
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: vips()[0] };
-    Swap { route, eni: "eni-0a".parse().unwrap(), verb }
+    RouteSwap { route, eni: "eni-0a".parse().unwrap(), action: verb }
 }
 
 /// The first byte chooses the request, the next two are the status, and the rest is the body.
@@ -120,8 +120,8 @@ pub fn ec2(data: &[u8]) {
     runtime.block_on(async {
         let (ec2, eni) = (response.ec2(), "eni-0a".parse().unwrap());
         match question % 7 {
-            0 => check_swap(&response, &ec2, Verb::Replace).await,
-            1 => check_swap(&response, &ec2, Verb::Create).await,
+            0 => check_swap(&response, &ec2, SwapAction::Replace).await,
+            1 => check_swap(&response, &ec2, SwapAction::Create).await,
             2 => check_read(&ec2).await,
             3 => assert_short(ec2.eni_facts(&eni, STAMP).await.err().as_ref()),
             4 => assert_short(ec2.fix_source_dest_check(&eni, STAMP).await.err().as_ref()),
@@ -133,19 +133,19 @@ pub fn ec2(data: &[u8]) {
 
 /// Checks the outcome of a swap. `Done` needs a complete success response, and `Refused` needs a 4xx status or
 /// throttling. After any other response, the swap may have taken effect.
-async fn check_swap(response: &FixedResponse, ec2: &Ec2, verb: Verb) {
+async fn check_swap(response: &FixedResponse, ec2: &Ec2Client, verb: SwapAction) {
     let permit = Permit::for_tests(Term(7), Epoch(93), clock::now() + Duration::from_hours(1));
     let gate = Arc::new(Gate::new(Duration::from_millis(5)));
     gate.set(Some(permit));
-    let root = if verb == Verb::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };
+    let root = if verb == SwapAction::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };
     match ec2.swap(swap(verb), permit, gate).await {
-        Outcome::Done { request_id } => {
+        SwapOutcome::Done { request_id } => {
             let text = response.text();
             assert!((200..300).contains(&response.status), "{} for a success: {text}", response.status);
             assert!(text.contains(&format!("<{root}")) && text.ends_with(&format!("</{root}>")), "{text}");
             assert!(request_id.as_ref().is_none_or(|id| id.len() <= 64), "{request_id:?}");
         }
-        Outcome::Refused(error) => {
+        SwapOutcome::Refused(error) => {
             let throttled = matches!(error, CloudError::Throttled { .. });
             assert!(
                 (400..500).contains(&response.status) || throttled,
@@ -154,15 +154,17 @@ async fn check_swap(response: &FixedResponse, ec2: &Ec2, verb: Verb) {
             );
             assert_short(Some(&error));
         }
-        Outcome::Unknown(error) => assert_short(Some(&error)),
+        SwapOutcome::Unknown(error) => assert_short(Some(&error)),
         // The lease lasts an hour.
-        Outcome::Fenced(fenced @ (Fenced::Closed | Fenced::Superseded | Fenced::LeaseOver)) => {
+        SwapOutcome::Fenced(
+            fenced @ (FencingReason::Closed | FencingReason::Superseded | FencingReason::LeaseOver),
+        ) => {
             panic!("{fenced}: the gate is open")
         }
     }
 }
 
-async fn check_read(ec2: &Ec2) {
+async fn check_read(ec2: &Ec2Client) {
     match ec2.read_routes(&[], STAMP).await {
         Ok(observed) => {
             assert_eq!(
@@ -175,8 +177,8 @@ async fn check_read(ec2: &Ec2) {
     }
 }
 
-async fn check_dry_run(response: &FixedResponse, ec2: &Ec2) {
-    match ec2.dry_run(swap(Verb::Replace), STAMP).await {
+async fn check_dry_run(response: &FixedResponse, ec2: &Ec2Client) {
+    match ec2.dry_run(swap(SwapAction::Replace), STAMP).await {
         Ok(()) => assert!(response.text().contains("DryRunOperation"), "{}", response.text()),
         Err(error) => assert_short(Some(&error)),
     }

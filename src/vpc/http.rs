@@ -19,10 +19,10 @@ use aws_smithy_types::body::SdkBody;
 use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 
-use super::dns::Resolver;
-use super::pool::Pool;
-use super::proxy::{Proxy, ProxyClient};
-use vipd_cloud_traits::inspect::Reached;
+use super::dns::CachingDnsResolver;
+use super::pool::Ec2ConnectionPool;
+use super::proxy::{HttpProxySelector, ProxyAwareClient};
+use vipd_cloud_traits::inspect::EndpointProxyStatus;
 use vipd_transport::tls;
 
 /// The maximum size of a response body. A route is about 300 bytes of XML, and a table has up to 2000 routes. If a
@@ -42,17 +42,17 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The DNS resolver, proxy and connection pool that a member uses to reach AWS.
 #[derive(Clone, Debug)]
-pub struct Network {
-    pub(super) resolver: Resolver,
-    proxy: Option<Arc<Proxy>>,
+pub struct AwsHttpTransport {
+    pub(super) resolver: CachingDnsResolver,
+    proxy: Option<Arc<HttpProxySelector>>,
     /// The connections to EC2 that do not go through the proxy.
-    pool: Pool,
+    pool: Ec2ConnectionPool,
 }
 
-impl Network {
-    pub fn new(proxy: Option<Arc<Proxy>>, connect_timeout: Duration) -> Self {
-        let resolver = Resolver::default();
-        let pool = Pool::new(resolver.clone(), tls::public_client(), connect_timeout);
+impl AwsHttpTransport {
+    pub fn new(proxy: Option<Arc<HttpProxySelector>>, connect_timeout: Duration) -> Self {
+        let resolver = CachingDnsResolver::default();
+        let pool = Ec2ConnectionPool::new(resolver.clone(), tls::public_tls_config(), connect_timeout);
         Self { resolver, proxy, pool }
     }
 
@@ -67,23 +67,23 @@ impl Network {
 
     /// Reports whether EC2 and STS are currently reached through the proxy or directly. Omits hosts for which no proxy
     /// is configured.
-    pub(super) fn reached(&self) -> Vec<Reached> {
+    pub(super) fn reached(&self) -> Vec<EndpointProxyStatus> {
         self.proxy.as_ref().map_or_default(|proxy| proxy.reached())
     }
 
     fn with_proxy(&self, direct: SharedHttpClient) -> SharedHttpClient {
         let Some(proxy) = self.proxy.clone() else { return direct };
         let resolver = self.resolver.clone();
-        SharedHttpClient::new(ProxyClient { direct, resolver, proxy, connectors: Mutex::default() })
+        SharedHttpClient::new(ProxyAwareClient { direct, resolver, proxy, connectors: Mutex::default() })
     }
 }
 
 /// A client for IMDS, with its own connections. It uses no proxy.
-pub fn http_client(resolver: &Resolver) -> SharedHttpClient {
+pub fn http_client(resolver: &CachingDnsResolver) -> SharedHttpClient {
     bounded(direct(resolver))
 }
 
-fn direct(resolver: &Resolver) -> SharedHttpClient {
+fn direct(resolver: &CachingDnsResolver) -> SharedHttpClient {
     aws_smithy_http_client::Builder::new()
         .pool_idle_timeout(IDLE_TIMEOUT)
         .pool_max_idle_per_host(IDLE_MAX)
@@ -97,20 +97,20 @@ pub(super) fn provider() -> Provider {
 
 /// Wraps `client` to limit the size of its responses. Every HTTP client that vipd gives to the SDK has this wrapper.
 pub(super) fn bounded(client: SharedHttpClient) -> SharedHttpClient {
-    SharedHttpClient::new(Bounded(client))
+    SharedHttpClient::new(SizeLimitedClient(client))
 }
 
 /// Limits every response body to [`ANSWER_MAX_BYTES`], because the SDK would buffer a body of any size.
 #[derive(Debug)]
-struct Bounded(SharedHttpClient);
+struct SizeLimitedClient(SharedHttpClient);
 
-impl HttpClient for Bounded {
+impl HttpClient for SizeLimitedClient {
     fn http_connector(
         &self,
         settings: &HttpConnectorSettings,
         components: &RuntimeComponents,
     ) -> SharedHttpConnector {
-        SharedHttpConnector::new(BoundedConnector(self.0.http_connector(settings, components)))
+        SharedHttpConnector::new(SizeLimitedConnector(self.0.http_connector(settings, components)))
     }
 
     fn validate_base_client_config(
@@ -131,11 +131,11 @@ impl HttpClient for Bounded {
 }
 
 #[derive(Debug)]
-struct BoundedConnector(SharedHttpConnector);
+struct SizeLimitedConnector(SharedHttpConnector);
 
-impl HttpConnector for BoundedConnector {
+impl HttpConnector for SizeLimitedConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let narrow = Narrow::of(&request);
+        let narrow = ImdsResponseKind::of(&request);
         let answer = self.0.call(request);
         HttpConnectorFuture::new(async move {
             let mut answer = answer.await?;
@@ -154,20 +154,22 @@ impl HttpConnector for BoundedConnector {
 /// A response from IMDS that the SDK copies into its next request. We validate it first, because the SDK panics on an
 /// invalid header or URL.
 #[derive(Clone, Copy, Debug)]
-enum Narrow {
+enum ImdsResponseKind {
     /// The session token, which the SDK puts into a header.
     Token,
     /// The name of the instance's role, which the SDK puts into a URL path.
     RoleName,
 }
 
-impl Narrow {
+impl ImdsResponseKind {
     fn of(request: &HttpRequest) -> Option<Self> {
         let path = request.uri().split('?').next().unwrap_or_default();
         // Calls to EC2 and STS never match here, because they use POST.
         match request.method() {
-            "PUT" => Some(Narrow::Token),
-            "GET" if path.contains("/security-credentials") && path.ends_with('/') => Some(Narrow::RoleName),
+            "PUT" => Some(ImdsResponseKind::Token),
+            "GET" if path.contains("/security-credentials") && path.ends_with('/') => {
+                Some(ImdsResponseKind::RoleName)
+            }
             _ => None,
         }
     }
@@ -177,9 +179,11 @@ impl Narrow {
         let bytes = Limited::new(body, NARROW_MAX_BYTES).collect().await.map_err(unusable)?.to_bytes();
         let bytes = bytes.trim_ascii();
         let fits = match self {
-            Narrow::Token => bytes.iter().all(u8::is_ascii_graphic),
+            ImdsResponseKind::Token => bytes.iter().all(u8::is_ascii_graphic),
             // Accept only the characters that IAM allows in a role name (see `RoleName` in the `CreateRole` API).
-            Narrow::RoleName => bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"+=,.@_-".contains(b)),
+            ImdsResponseKind::RoleName => {
+                bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"+=,.@_-".contains(b))
+            }
         };
         if !fits {
             return Err(unusable(format!("IMDS' answer is no {self:?}").into()));

@@ -7,7 +7,7 @@ use aws_config::imds::Client;
 use aws_config::imds::client::error::ImdsError as SdkImdsError;
 use aws_config::provider_config::ProviderConfig;
 
-use super::dns::Resolver;
+use super::dns::CachingDnsResolver;
 use super::errors::short_causes;
 use super::http::http_client;
 use ipnet::IpNet;
@@ -31,7 +31,7 @@ const ANSWER_MAX_BYTES: usize = 1024;
 
 /// The region, zone and network of this instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Identity {
+pub struct InstanceIdentity {
     pub region: String,
     pub zone: String,
     /// The primary network interface.
@@ -58,48 +58,48 @@ pub enum ImdsError {
 
 /// A value to read from IMDS. `key` is the setting in `vipd.toml` that the user can set to avoid the request.
 #[derive(Clone, Copy)]
-struct Question {
+struct ImdsQuery {
     what: &'static str,
     key: &'static str,
     max_bytes: usize,
 }
 
-impl Question {
+impl ImdsQuery {
     fn failed(self, message: impl Into<String>) -> ImdsError {
         ImdsError::Read { what: self.what, key: self.key, message: message.into() }
     }
 }
 
-const REGION: Question = Question { what: "the region", key: "aws.region", max_bytes: ANSWER_MAX_BYTES };
-const ZONE: Question =
-    Question { what: "the zone", key: "this member's zone in [[members]]", max_bytes: ANSWER_MAX_BYTES };
+const REGION: ImdsQuery = ImdsQuery { what: "the region", key: "aws.region", max_bytes: ANSWER_MAX_BYTES };
+const ZONE: ImdsQuery =
+    ImdsQuery { what: "the zone", key: "this member's zone in [[members]]", max_bytes: ANSWER_MAX_BYTES };
 /// The error message also suggests setting `aws.region`. A configuration without `aws.eni` often lacks that key too, so
 /// the request for the region would fail next.
-const ENI: Question = Question {
+const ENI: ImdsQuery = ImdsQuery {
     what: "the network interface",
     key: "aws.eni (and aws.region, where the file has none)",
     max_bytes: ANSWER_MAX_BYTES,
 };
 /// The VPC's ranges have no configuration key of their own. vipd reads them only when it also needs the interface or
 /// the zone from IMDS, so the error suggests configuring the interface and the zone.
-const CIDRS: Question = Question {
+const CIDRS: ImdsQuery = ImdsQuery {
     what: "the VPC's ranges",
     key: "aws.eni, and this member's zone in [[members]]",
     max_bytes: RANGES_MAX_BYTES,
 };
 
-const ADDRESSES: Question =
-    Question { what: "the interface's addresses", key: "aws.private_ips", max_bytes: RANGES_MAX_BYTES };
+const ADDRESSES: ImdsQuery =
+    ImdsQuery { what: "the interface's addresses", key: "aws.private_ips", max_bytes: RANGES_MAX_BYTES };
 
 /// Notices have a higher size limit, because one response may list several scheduled events.
-const NOTICES: Question =
-    Question { what: "a notice", key: "aws.read_notices = false", max_bytes: 16 * 1024 };
+const NOTICES: ImdsQuery =
+    ImdsQuery { what: "a notice", key: "aws.read_notices = false", max_bytes: 16 * 1024 };
 
 const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
 
 /// Reads this instance's region, zone, primary network interface and VPC ranges. `endpoint` overrides the address of
 /// IMDS, even if `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set. Makes six requests of at most 5 s each.
-pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
+pub async fn identity(endpoint: Option<&str>) -> Result<InstanceIdentity, ImdsError> {
     let client = client(endpoint, ENI)?;
     // Read the interface first, so that the error suggests setting `aws.eni` if IMDS is unreachable. Without that
     // setting, vipd can learn the interface only from IMDS.
@@ -118,7 +118,7 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     };
     let vpc_cidrs =
         v4.split_whitespace().chain(v6.split_whitespace()).map(parse).collect::<Result<_, _>>()?;
-    Ok(Identity { region, zone, eni, vpc_cidrs })
+    Ok(InstanceIdentity { region, zone, eni, vpc_cidrs })
 }
 
 /// Reads the VPC id of the primary network interface. Returns `None` if `eni` is a different interface, because that
@@ -153,9 +153,9 @@ pub async fn zone_id(endpoint: Option<&str>) -> Result<String, ImdsError> {
 }
 
 /// An IMDS client for polling AWS's notices. It reuses its session token across requests.
-pub(super) struct Reader(Client);
+pub(super) struct ImdsNoticeClient(Client);
 
-impl Reader {
+impl ImdsNoticeClient {
     pub(super) fn new() -> Result<Self, ImdsError> {
         client(None, NOTICES).map(Self)
     }
@@ -188,10 +188,10 @@ pub async fn region(endpoint: Option<&str>) -> Result<String, ImdsError> {
     ask(&client, "/latest/meta-data/placement/region".to_owned(), REGION).await
 }
 
-fn client(endpoint: Option<&str>, question: Question) -> Result<Client, ImdsError> {
+fn client(endpoint: Option<&str>, question: ImdsQuery) -> Result<Client, ImdsError> {
     let config = ProviderConfig::without_region()
         .with_behavior_version(Some(super::behavior_version()))
-        .with_http_client(http_client(&Resolver::default()));
+        .with_http_client(http_client(&CachingDnsResolver::default()));
     let builder = Client::builder()
         .configure(&config)
         .max_attempts(ATTEMPTS)
@@ -206,13 +206,13 @@ fn client(endpoint: Option<&str>, question: Question) -> Result<Client, ImdsErro
     Ok(builder.build())
 }
 
-async fn ask(client: &Client, path: String, question: Question) -> Result<String, ImdsError> {
+async fn ask(client: &Client, path: String, question: ImdsQuery) -> Result<String, ImdsError> {
     let answer = if_any(client, path, question).await?;
     answer.filter(|text| !text.is_empty()).ok_or_else(|| question.failed("it knows none"))
 }
 
 /// Reads `path` from IMDS. Returns `None` on a 404 response.
-async fn if_any(client: &Client, path: String, question: Question) -> Result<Option<String>, ImdsError> {
+async fn if_any(client: &Client, path: String, question: ImdsQuery) -> Result<Option<String>, ImdsError> {
     match client.get(path).await {
         Ok(text) if text.as_ref().len() > question.max_bytes => {
             Err(question.failed(format!("an answer of {} bytes is none", text.as_ref().len())))

@@ -16,7 +16,8 @@
 
 pub use vipd_cloud_traits::{Cloud, fence};
 pub use vipd_model::route::{
-    CloudError, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb,
+    CloudError, Ec2RequestStamp, FencingReason, ObservedRoutes, RouteSwap, SubnetZones, SwapAction,
+    SwapOutcome, UnmanagedRoute,
 };
 
 mod call;

@@ -12,25 +12,25 @@ use serde::Deserialize;
 use strum::VariantArray as _;
 use tokio::sync::{mpsc, watch};
 
-use super::imds::Reader;
-use vipd_config::InForce;
+use super::imds::ImdsNoticeClient;
+use vipd_config::ActiveConfig;
 use vipd_engine::decide::Event;
-use vipd_model::{HostNotice, NoticeKind, WallMs};
-use vipd_runtime::lasting_fault::LastingFault;
+use vipd_model::{HostNotice, HostNoticeKind, WallMs};
+use vipd_runtime::lasting_fault::FaultLogLimiter;
 
 /// AWS recommends polling at this interval for Spot interruptions, which are announced two minutes in advance.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The newest notice of each kind.
-type Known = [Option<HostNotice>; NoticeKind::VARIANTS.len()];
+type LatestHostNotices = [Option<HostNotice>; HostNoticeKind::VARIANTS.len()];
 
 /// Polls the notices until the process exits. Keeps `problem` set while they cannot be read.
 pub async fn watch(
-    mut config: watch::Receiver<InForce>,
+    mut config: watch::Receiver<ActiveConfig>,
     events: mpsc::Sender<Event>,
     problem: watch::Sender<Option<String>>,
 ) {
-    let (mut reader, mut known, mut fault) = (None, Known::default(), LastingFault::default());
+    let (mut reader, mut known, mut fault) = (None, LatestHostNotices::default(), FaultLogLimiter::default());
     loop {
         let before = known;
         let result = if config.borrow_and_update().config.aws.read_notices {
@@ -64,9 +64,12 @@ pub async fn watch(
 
 /// Updates `known`. If a notice cannot be read or parsed, its previous value is kept, and `reader` is dropped with its
 /// session token.
-async fn read_all(reader: &mut Option<Reader>, known: &mut Known) -> anyhow::Result<()> {
-    let current = reader.take().map_or_else(Reader::new, Ok)?;
-    let responses = join_all(NoticeKind::VARIANTS.iter().map(|kind| read(&current, *kind))).await;
+async fn read_all(
+    reader: &mut Option<ImdsNoticeClient>,
+    known: &mut LatestHostNotices,
+) -> anyhow::Result<()> {
+    let current = reader.take().map_or_else(ImdsNoticeClient::new, Ok)?;
+    let responses = join_all(HostNoticeKind::VARIANTS.iter().map(|kind| read(&current, *kind))).await;
     let mut result = Ok(());
     for (notice, response) in known.iter_mut().zip(responses) {
         result = result.and(response.map(|found| *notice = found));
@@ -75,53 +78,53 @@ async fn read_all(reader: &mut Option<Reader>, known: &mut Known) -> anyhow::Res
     result
 }
 
-async fn read(reader: &Reader, kind: NoticeKind) -> anyhow::Result<Option<HostNotice>> {
+async fn read(reader: &ImdsNoticeClient, kind: HostNoticeKind) -> anyhow::Result<Option<HostNotice>> {
     let path = match kind {
-        NoticeKind::RebalanceRecommendation => "events/recommendations/rebalance",
-        NoticeKind::ScheduledEvent => "events/maintenance/scheduled",
-        NoticeKind::SpotInterruption => "spot/instance-action",
-        NoticeKind::Termination => "autoscaling/target-lifecycle-state",
+        HostNoticeKind::RebalanceRecommendation => "events/recommendations/rebalance",
+        HostNoticeKind::ScheduledEvent => "events/maintenance/scheduled",
+        HostNoticeKind::SpotInterruption => "spot/instance-action",
+        HostNoticeKind::Termination => "autoscaling/target-lifecycle-state",
     };
     reader.get(path).await?.map_or(Ok(None), |text| parse(kind, &text))
 }
 
 #[derive(Deserialize)]
-struct Recommendation {
+struct SpotRebalanceNotice {
     #[serde(rename = "noticeTime")]
     _notice_time: String,
 }
 
 #[derive(Deserialize)]
-struct InstanceAction {
+struct SpotInstanceAction {
     time: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Maintenance {
+struct ScheduledMaintenanceEvent {
     state: String,
     /// The earliest start time of the event, in the format `21 Jan 2019 09:00:43 GMT`.
     not_before: String,
 }
 
-fn parse(kind: NoticeKind, text: &str) -> anyhow::Result<Option<HostNotice>> {
+fn parse(kind: HostNoticeKind, text: &str) -> anyhow::Result<Option<HostNotice>> {
     let at = |time: Timestamp| HostNotice::new(kind, time.as_millisecond().try_into().ok().map(WallMs));
     Ok(match kind {
-        NoticeKind::RebalanceRecommendation => {
-            serde_json::from_str::<Recommendation>(text)?;
+        HostNoticeKind::RebalanceRecommendation => {
+            serde_json::from_str::<SpotRebalanceNotice>(text)?;
             Some(HostNotice::new(kind, None))
         }
-        NoticeKind::ScheduledEvent => {
-            let events: Vec<Maintenance> = serde_json::from_str(text)?;
+        HostNoticeKind::ScheduledEvent => {
+            let events: Vec<ScheduledMaintenanceEvent> = serde_json::from_str(text)?;
             let active = events.iter().filter(|event| event.state == "active");
             let starts =
                 active.map(|event| jiff::fmt::rfc2822::parse(&event.not_before).map(|at| at.timestamp()));
             starts.collect::<Result<Vec<_>, _>>()?.into_iter().min().map(at)
         }
-        NoticeKind::SpotInterruption => {
-            Some(at(serde_json::from_str::<InstanceAction>(text)?.time.parse()?))
+        HostNoticeKind::SpotInterruption => {
+            Some(at(serde_json::from_str::<SpotInstanceAction>(text)?.time.parse()?))
         }
-        NoticeKind::Termination => match text {
+        HostNoticeKind::Termination => match text {
             "Terminated" | "Warmed:Terminated" => Some(HostNotice::new(kind, None)),
             "InService" | "Standby" | "Detached" => None,
             _ if text.starts_with("Warmed:") => None,
@@ -132,7 +135,7 @@ fn parse(kind: NoticeKind, text: &str) -> anyhow::Result<Option<HostNotice>> {
 
 #[cfg(test)]
 mod tests {
-    use super::NoticeKind::*;
+    use super::HostNoticeKind::*;
     use super::*;
 
     fn events(all: &[(&str, &str)]) -> String {
@@ -183,7 +186,7 @@ mod tests {
     fn a_malformed_response_is_an_error() {
         let undated = events(&[("active", "soon")]);
         for text in ["", "<html>", "{}", "null", "[{}]", r#"{"time": "soon"}"#, &undated] {
-            for &kind in NoticeKind::VARIANTS {
+            for &kind in HostNoticeKind::VARIANTS {
                 assert!(parse(kind, text).is_err(), "{kind:?}: {text}");
             }
         }

@@ -16,22 +16,22 @@ use tokio::sync::Notify;
 
 /// Polls futures on a thread of the blocking pool.
 #[derive(Debug, Default)]
-pub(super) struct Offload {
+pub(super) struct FutureOffloader {
     /// Allows one poll at a time, so that 50 parallel reads do not start 50 threads.
     turn: tokio::sync::Mutex<()>,
 }
 
-impl Offload {
+impl FutureOffloader {
     /// Runs `future` to completion. The future must not block. Cancelling this call drops the future.
     pub(super) async fn run<F>(&self, future: F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let task = Arc::new(Task { future: Mutex::new(Some(Box::pin(future))) });
+        let task = Arc::new(OffloadedFuture { future: Mutex::new(Some(Box::pin(future))) });
         // On drop, wait for a poll in progress and prevent further ones. Otherwise a poll could outlive the runtime, and
         // a timer panics if it is polled after its runtime has shut down.
         let _cancel = DropGuard::new(&task, |task| *task.future.lock() = None);
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(NotifyWaker::default());
         loop {
             let (task, waker) = (Arc::clone(&task), Waker::from(Arc::clone(&woken)));
             let polled = {
@@ -49,12 +49,12 @@ impl Offload {
     }
 }
 
-struct Task<F> {
+struct OffloadedFuture<F> {
     /// The future being polled, or `None` after cancellation.
     future: Mutex<Option<Pin<Box<F>>>>,
 }
 
-impl<F: Future> Task<F> {
+impl<F: Future> OffloadedFuture<F> {
     fn poll(&self, waker: &Waker) -> Poll<F::Output> {
         let mut future = self.future.lock();
         future.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(&mut Context::from_waker(waker)))
@@ -62,9 +62,9 @@ impl<F: Future> Task<F> {
 }
 
 #[derive(Default)]
-struct Woken(Notify);
+struct NotifyWaker(Notify);
 
-impl Wake for Woken {
+impl Wake for NotifyWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
@@ -87,7 +87,7 @@ mod tests {
             let of_task = tokio::spawn(async { thread::current().id() }).await.unwrap();
             (thread::current().id(), of_task)
         };
-        let (of_future, of_task) = Offload::default().run(threads).await;
+        let (of_future, of_task) = FutureOffloader::default().run(threads).await;
         assert_ne!(of_future, thread::current().id());
         assert_eq!(of_task, thread::current().id());
     }
@@ -102,7 +102,7 @@ mod tests {
             ENDED.store(true, Ordering::SeqCst);
             pending::<()>().await;
         };
-        let offload = Offload::default();
+        let offload = FutureOffloader::default();
         tokio::select! {
             () = offload.run(slow_poll) => panic!("it never ends"),
             _ = has_begun => {}

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::ec2::Ec2;
-use super::{CloudError, Stamp};
-use vipd_cloud_traits::inspect::Inspect as _;
-use vipd_config::{InForce, SourceDestCheck};
+use super::ec2::Ec2Client;
+use super::{CloudError, Ec2RequestStamp};
+use vipd_cloud_traits::inspect::CloudInspector as _;
+use vipd_config::{ActiveConfig, SourceDestCheck};
 use vipd_engine::decide::Event;
 use vipd_model::EniId;
-use vipd_model::route::Explanation;
+use vipd_model::route::ErrorExplanation;
 
 /// The interface is read every `aws.reconcile_s`, within these limits. With the shortest interval, seven members use 14 % of
 /// the calls that EC2 allows an account.
@@ -23,11 +23,11 @@ const LONGEST_INTERVAL: Duration = Duration::from_mins(1);
 ///
 /// EC2 drops the VIP's packets while the source/dest check is on, or while the interface is not attached.
 pub async fn watch(
-    mut config: watch::Receiver<InForce>,
-    cloud: Arc<Ec2>,
+    mut config: watch::Receiver<ActiveConfig>,
+    cloud: Arc<Ec2Client>,
     eni: EniId,
     events: mpsc::Sender<Event>,
-    stamp: watch::Receiver<Stamp>,
+    stamp: watch::Receiver<Ec2RequestStamp>,
     read_now: Arc<Notify>,
 ) {
     let (mut was_ineligible, mut was_unread) = (false, false);
@@ -65,21 +65,21 @@ pub async fn watch(
 
 /// Returns why the state of `eni` prevents this member from owning the VIP, if it does.
 pub async fn ineligible(
-    cloud: &Ec2,
+    cloud: &Ec2Client,
     eni: &EniId,
     check: SourceDestCheck,
-    now: Stamp,
-) -> Result<Option<Explanation>, CloudError> {
+    now: Ec2RequestStamp,
+) -> Result<Option<ErrorExplanation>, CloudError> {
     let facts = match cloud.eni_facts(eni, now).await {
         Err(CloudError::NotFound { .. }) => {
             let reason = format!("EC2 knows no network interface {eni}");
-            return Ok(Some(Explanation::new(reason, "correct aws.eni, or attach an interface")));
+            return Ok(Some(ErrorExplanation::new(reason, "correct aws.eni, or attach an interface")));
         }
         facts => facts?,
     };
     if !facts.attached {
         let reason = format!("the network interface {eni} is attached to no instance");
-        return Ok(Some(Explanation::new(reason, "attach it to this one, or correct aws.eni")));
+        return Ok(Some(ErrorExplanation::new(reason, "attach it to this one, or correct aws.eni")));
     }
     if !facts.source_dest_check {
         return Ok(None);
@@ -92,5 +92,5 @@ pub async fn ineligible(
     let remedy = format!(
         "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
     );
-    Ok(Some(Explanation { cause: "source-dest-check".to_owned(), reason, remedy }))
+    Ok(Some(ErrorExplanation { cause: "source-dest-check".to_owned(), reason, remedy }))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use aws_sdk_ec2::types::RouteTable;
 use parking_lot::Mutex;
 
-use vipd_cloud_traits::inspect::ForeignTables;
+use vipd_cloud_traits::inspect::ForeignRouteTables;
 use vipd_model::{RouteTableId, Time};
 use vipd_runtime::clock;
 
@@ -26,7 +26,7 @@ pub(super) struct OwnVpc {
     /// When the VPC's id was last requested. The lock is held during the request, so that concurrent reads wait for its
     /// result.
     asked: tokio::sync::Mutex<Option<Time>>,
-    foreign: Mutex<ForeignTables>,
+    foreign: Mutex<ForeignRouteTables>,
 }
 
 impl OwnVpc {
@@ -41,7 +41,7 @@ impl OwnVpc {
     }
 
     /// Returns the tables that were excluded from the last tag lookup because they are in another VPC.
-    pub(super) fn foreign(&self) -> ForeignTables {
+    pub(super) fn foreign(&self) -> ForeignRouteTables {
         self.foreign.lock().clone()
     }
 
@@ -63,7 +63,7 @@ impl OwnVpc {
             self.learn(ask).await;
         }
         let Some(own) = self.get() else { return found };
-        let (mut managed, mut foreign) = (Vec::new(), ForeignTables::new());
+        let (mut managed, mut foreign) = (Vec::new(), ForeignRouteTables::new());
         for table in found {
             match (only_tagged(&table), table.vpc_id()) {
                 (Some(id), Some(vpc)) if vpc != own => drop(foreign.insert(id, vpc.to_owned())),

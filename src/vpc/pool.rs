@@ -31,20 +31,20 @@ use tower::{Service, ServiceExt as _};
 
 use super::http::{IDLE_MAX, IDLE_TIMEOUT};
 use vipd_runtime::causes;
-use vipd_transport::tls::PublicClient;
+use vipd_transport::tls::PublicTlsConfig;
 
-type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
+type Ec2Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
 
 /// An HTTP/1.1 client for EC2's endpoint. Its clones share the connections.
 #[derive(Clone, Debug)]
-pub struct Pool {
-    client: Client<Dialer, SdkBody>,
+pub struct Ec2ConnectionPool {
+    client: Client<Ec2Dialer, SdkBody>,
 }
 
-impl Pool {
+impl Ec2ConnectionPool {
     /// `connect_timeout` covers DNS, TCP and TLS.
-    pub fn new(resolver: impl ResolveDns + 'static, tls: PublicClient, connect_timeout: Duration) -> Self {
-        let mut tcp = TcpConnector::new_with_resolver(Dns(SharedDnsResolver::new(resolver)));
+    pub fn new(resolver: impl ResolveDns + 'static, tls: PublicTlsConfig, connect_timeout: Duration) -> Self {
+        let mut tcp = TcpConnector::new_with_resolver(HyperDnsAdapter(SharedDnsResolver::new(resolver)));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         // Limit how long the kernel retransmits a request. If vipd is frozen, it cannot close the socket to stop the
@@ -55,18 +55,18 @@ impl Pool {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_MAX)
-            .build(Dialer { connector, connect_timeout });
+            .build(Ec2Dialer { connector, connect_timeout });
         Self { client }
     }
 }
 
-impl HttpClient for Pool {
+impl HttpClient for Ec2ConnectionPool {
     fn http_connector(&self, _: &HttpConnectorSettings, _: &RuntimeComponents) -> SharedHttpConnector {
         SharedHttpConnector::new(self.clone())
     }
 }
 
-impl HttpConnector for Pool {
+impl HttpConnector for Ec2ConnectionPool {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let client = self.client.clone();
         HttpConnectorFuture::new(async move {
@@ -105,15 +105,15 @@ fn classify(error: Error) -> ConnectorError {
 
 /// Opens a new connection when the pool has no idle connection.
 #[derive(Clone, Debug)]
-struct Dialer {
-    connector: HttpsConnector<TcpConnector<Dns>>,
+struct Ec2Dialer {
+    connector: HttpsConnector<TcpConnector<HyperDnsAdapter>>,
     connect_timeout: Duration,
 }
 
-impl Service<Uri> for Dialer {
-    type Response = Connection;
+impl Service<Uri> for Ec2Dialer {
+    type Response = Ec2Connection;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Connection, BoxError>>;
+    type Future = BoxFuture<'static, Result<Ec2Connection, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -132,7 +132,7 @@ impl Service<Uri> for Dialer {
 /// Makes the kernel drop the unacknowledged bytes when the socket is closed. Otherwise the kernel would keep
 /// retransmitting an abandoned request for minutes. The request could then reach EC2 after a partition heals, when
 /// another member already owns the VIP.
-fn discard_on_close(connection: &Connection) -> std::io::Result<()> {
+fn discard_on_close(connection: &Ec2Connection) -> std::io::Result<()> {
     let socket = match connection {
         MaybeHttpsStream::Http(plain) => plain.inner(),
         MaybeHttpsStream::Https(tls) => tls.inner().get_ref().0.inner().inner(),
@@ -142,9 +142,9 @@ fn discard_on_close(connection: &Connection) -> std::io::Result<()> {
 
 /// Adapts the SDK's DNS resolver for hyper. The returned addresses have port 0, because hyper fills in the port.
 #[derive(Clone, Debug)]
-struct Dns(SharedDnsResolver);
+struct HyperDnsAdapter(SharedDnsResolver);
 
-impl Service<Name> for Dns {
+impl Service<Name> for HyperDnsAdapter {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = ResolveDnsError;
     type Future = BoxFuture<'static, Result<Self::Response, ResolveDnsError>>;

@@ -24,12 +24,12 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 use parking_lot::Mutex;
 
-use super::dns::Resolver;
+use super::dns::CachingDnsResolver;
 use super::errors::short_causes;
-use super::fence::Over;
+use super::fence::AttemptEndedError;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
-use vipd_cloud_traits::inspect::Reached;
-use vipd_engine::decide::Fenced;
+use vipd_cloud_traits::inspect::EndpointProxyStatus;
+use vipd_engine::decide::FencingReason;
 use vipd_runtime::causes::find;
 
 /// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
@@ -37,18 +37,18 @@ use vipd_runtime::causes::find;
 const FAILURES_MAX: u32 = 3;
 
 /// Decides whether requests to EC2 and STS go through the proxy.
-pub struct Proxy {
+pub struct HttpProxySelector {
     config: ProxyConfig,
     matcher: Matcher,
     /// The state of each destination host. There are two: EC2 and STS.
-    ways: Mutex<BTreeMap<String, Progress>>,
+    paths: Mutex<BTreeMap<String, EndpointPathState>>,
 }
 
 /// The current path to one host, and how well it has worked.
 #[derive(Clone, Debug)]
-struct Progress {
+struct EndpointPathState {
     proxy: String,
-    way: Way,
+    path: EndpointPath,
     /// Incremented each time the path changes, so that late results from an earlier path can be ignored.
     change: u32,
     has_worked: bool,
@@ -58,7 +58,7 @@ struct Progress {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum EndpointPath {
     Proxy,
     Direct,
 }
@@ -66,19 +66,19 @@ enum Way {
 /// Wraps a connection error to show that the request went through the proxy.
 #[derive(Debug, thiserror::Error)]
 #[error("through the proxy {proxy}")]
-struct ByProxy {
+struct HttpProxyError {
     proxy: String,
     source: ConnectorError,
 }
 
-impl fmt::Debug for Proxy {
+impl fmt::Debug for HttpProxySelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omit all fields, because the proxy configuration may contain a password.
         f.debug_struct("Proxy").finish_non_exhaustive()
     }
 }
 
-impl Proxy {
+impl HttpProxySelector {
     /// Reads HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY, in upper or lower case. `None` if no proxy is set.
     pub fn of_environment() -> Option<Self> {
         let is_set = |name: &str| {
@@ -89,7 +89,7 @@ impl Proxy {
         ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"].into_iter().any(is_set).then(|| Self {
             config: ProxyConfig::from_env(),
             matcher: Matcher::from_env(),
-            ways: Mutex::default(),
+            paths: Mutex::default(),
         })
     }
 
@@ -97,16 +97,16 @@ impl Proxy {
     pub fn at(url: &str, except: &str) -> Result<Self, ProxyError> {
         let config = ProxyConfig::all(url)?.no_proxy(except);
         let matcher = Matcher::builder().all(url.to_owned()).no(except.to_owned()).build_lossy();
-        Ok(Self { config, matcher, ways: Mutex::default() })
+        Ok(Self { config, matcher, paths: Mutex::default() })
     }
 
     /// The current path to each host that was called. Hosts without a configured proxy are left out.
-    pub fn reached(&self) -> Vec<Reached> {
-        let ways = self.ways.lock();
-        let reached = |(host, now): (&String, &Progress)| Reached {
+    pub fn reached(&self) -> Vec<EndpointProxyStatus> {
+        let ways = self.paths.lock();
+        let reached = |(host, now): (&String, &EndpointPathState)| EndpointProxyStatus {
             host: host.clone(),
             proxy: now.proxy.clone(),
-            past: (now.way == Way::Direct).then(|| now.why.clone()),
+            bypass_reason: (now.path == EndpointPath::Direct).then(|| now.why.clone()),
         };
         ways.iter().map(reached).collect()
     }
@@ -117,11 +117,11 @@ impl Proxy {
         Some((uri.host()?.to_owned(), proxy.trim_end_matches('/').to_owned()))
     }
 
-    fn begin(&self, host: String, proxy: String) -> Progress {
-        let mut ways = self.ways.lock();
-        let first = || Progress {
+    fn begin(&self, host: String, proxy: String) -> EndpointPathState {
+        let mut ways = self.paths.lock();
+        let first = || EndpointPathState {
             proxy,
-            way: Way::Proxy,
+            path: EndpointPath::Proxy,
             change: 0,
             has_worked: false,
             failures: 0,
@@ -132,8 +132,8 @@ impl Proxy {
 
     /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
     /// started. If the path failed, `result` holds the reason.
-    fn ended(&self, host: &str, begun: &Progress, result: Result<(), String>) {
-        let mut ways = self.ways.lock();
+    fn ended(&self, host: &str, begun: &EndpointPathState, result: Result<(), String>) {
+        let mut ways = self.paths.lock();
         let Some(now) = ways.get_mut(host).filter(|now| now.change == begun.change) else { return };
         match result {
             Ok(()) => (now.has_worked, now.failures) = (true, 0),
@@ -142,12 +142,12 @@ impl Proxy {
                 if now.has_worked && now.failures < FAILURES_MAX {
                     return;
                 }
-                let (way, why) = match now.way {
-                    Way::Proxy => (Way::Direct, why),
-                    Way::Direct => (Way::Proxy, now.why.clone()),
+                let (way, why) = match now.path {
+                    EndpointPath::Proxy => (EndpointPath::Direct, why),
+                    EndpointPath::Direct => (EndpointPath::Proxy, now.why.clone()),
                 };
                 tracing::debug!(host, ?way, why, "the other way to AWS is tried");
-                (now.way, now.why, now.change) = (way, why, now.change + 1);
+                (now.path, now.why, now.change) = (way, why, now.change + 1);
                 (now.has_worked, now.failures) = (false, 0);
             }
         }
@@ -156,18 +156,18 @@ impl Proxy {
 
 /// An HTTP client that sends each request on the path that `proxy` selects.
 #[derive(Debug)]
-pub(super) struct ProxyClient {
+pub(super) struct ProxyAwareClient {
     pub(super) direct: SharedHttpClient,
-    pub(super) resolver: Resolver,
-    pub(super) proxy: Arc<Proxy>,
+    pub(super) resolver: CachingDnsResolver,
+    pub(super) proxy: Arc<HttpProxySelector>,
     /// One connector for each combination of connect timeout and read timeout, as in the SDK's own client. Each has its
     /// own connection pool.
-    pub(super) connectors: Mutex<BTreeMap<Timeouts, SharedHttpConnector>>,
+    pub(super) connectors: Mutex<BTreeMap<ConnectorTimeouts, SharedHttpConnector>>,
 }
 
-type Timeouts = (Option<Duration>, Option<Duration>);
+type ConnectorTimeouts = (Option<Duration>, Option<Duration>);
 
-impl HttpClient for ProxyClient {
+impl HttpClient for ProxyAwareClient {
     fn http_connector(
         &self,
         settings: &HttpConnectorSettings,
@@ -186,7 +186,7 @@ impl HttpClient for ProxyClient {
             )
         };
         let mut connectors = self.connectors.lock();
-        SharedHttpConnector::new(EitherWay {
+        SharedHttpConnector::new(ProxyAwareConnector {
             longest: settings.connect_timeout(),
             direct: self.direct.http_connector(settings, components),
             proxied: connectors.entry(timeouts).or_insert_with(build).clone(),
@@ -196,15 +196,15 @@ impl HttpClient for ProxyClient {
 }
 
 #[derive(Debug)]
-struct EitherWay {
+struct ProxyAwareConnector {
     /// How long an attempt may take.
     longest: Option<Duration>,
     direct: SharedHttpConnector,
     proxied: SharedHttpConnector,
-    proxy: Arc<Proxy>,
+    proxy: Arc<HttpProxySelector>,
 }
 
-impl HttpConnector for EitherWay {
+impl HttpConnector for ProxyAwareConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         // Only POST requests, which go to EC2 and STS, may use the proxy. No proxy can reach IMDS or a container's
         // endpoint.
@@ -213,34 +213,42 @@ impl HttpConnector for EitherWay {
             return self.direct.call(request);
         };
         let begun = self.proxy.begin(host.clone(), proxy);
-        let answer = match begun.way {
-            Way::Proxy => self.proxied.call(request),
-            Way::Direct => self.direct.call(request),
+        let answer = match begun.path {
+            EndpointPath::Proxy => self.proxied.call(request),
+            EndpointPath::Direct => self.direct.call(request),
         };
         let proxy = Arc::clone(&self.proxy);
-        let attempt =
-            Attempt { proxy, host, begun, at: Instant::now(), longest: self.longest, is_over: false };
+        let attempt = EndpointPathAttempt {
+            proxy,
+            host,
+            begun,
+            at: Instant::now(),
+            longest: self.longest,
+            is_over: false,
+        };
         HttpConnectorFuture::new(async move {
             let answer = answer.await;
             let begun = attempt.begun.clone();
             attempt.end(verdict(&answer));
-            answer.map_err(|error| if begun.way == Way::Proxy { named(begun.proxy, error) } else { error })
+            answer.map_err(
+                |error| if begun.path == EndpointPath::Proxy { named(begun.proxy, error) } else { error },
+            )
         })
     }
 }
 
 /// Tracks one request in flight. If the SDK drops the request after a timeout, that counts as a failure of the path. If
 /// vipd cancels the request earlier because the lease has expired, no failure is recorded.
-struct Attempt {
-    proxy: Arc<Proxy>,
+struct EndpointPathAttempt {
+    proxy: Arc<HttpProxySelector>,
     host: String,
-    begun: Progress,
+    begun: EndpointPathState,
     at: Instant,
     longest: Option<Duration>,
     is_over: bool,
 }
 
-impl Attempt {
+impl EndpointPathAttempt {
     fn end(mut self, verdict: Option<Result<(), String>>) {
         self.is_over = true;
         if let Some(result) = verdict {
@@ -249,7 +257,7 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for EndpointPathAttempt {
     fn drop(&mut self) {
         // Allow a margin, because the SDK's timer started slightly earlier than ours.
         let is_late = self.longest.is_none_or(|longest| self.at.elapsed() >= longest * 9 / 10);
@@ -267,7 +275,11 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
             Some(Err(format!("the proxy answers with HTTP status {}", answer.status().as_u16())))
         }
         Ok(_) => Some(Ok(())),
-        Err(error) if find::<Fenced>(error).is_some() || find::<Over>(error).is_some() => None,
+        Err(error)
+            if find::<FencingReason>(error).is_some() || find::<AttemptEndedError>(error).is_some() =>
+        {
+            None
+        }
         Err(error) => Some(Err(short_causes(error))),
     }
 }
@@ -276,7 +288,7 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
 fn named(proxy: String, source: ConnectorError) -> ConnectorError {
     let (is_timeout, is_user, is_io) = (source.is_timeout(), source.is_user(), source.is_io());
     let kind = source.as_other();
-    let by_proxy = Box::new(ByProxy { proxy, source });
+    let by_proxy = Box::new(HttpProxyError { proxy, source });
     match (is_timeout, is_user, is_io) {
         (true, _, _) => ConnectorError::timeout(by_proxy),
         (_, true, _) => ConnectorError::user(by_proxy),
@@ -301,11 +313,11 @@ mod tests {
     const EC2: &str = "ec2.eu-west-1.amazonaws.com";
     const PROXY: &str = "http://proxy.example:3128";
 
-    fn proxy(except: &str) -> Proxy {
-        Proxy::at("http://user:secret@proxy.example:3128", except).unwrap()
+    fn proxy(except: &str) -> HttpProxySelector {
+        HttpProxySelector::at("http://user:secret@proxy.example:3128", except).unwrap()
     }
 
-    fn begin(proxy: &Proxy) -> Progress {
+    fn begin(proxy: &HttpProxySelector) -> EndpointPathState {
         proxy.begin(EC2.to_owned(), PROXY.to_owned())
     }
 
@@ -329,12 +341,12 @@ mod tests {
             let at = Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
             let (begun, longest) = (begin(&proxy), Some(Duration::from_secs(1)));
             let (proxy, host) = (Arc::clone(&proxy), EC2.to_owned());
-            drop(Attempt { proxy, host, begun, at, longest, is_over: false });
+            drop(EndpointPathAttempt { proxy, host, begun, at, longest, is_over: false });
         };
         drop_after(200);
-        assert_eq!(proxy.reached()[0].past, None);
+        assert_eq!(proxy.reached()[0].bypass_reason, None);
         drop_after(1_000);
-        assert_eq!(proxy.reached()[0].past.as_deref(), Some("no answer in time"));
+        assert_eq!(proxy.reached()[0].bypass_reason.as_deref(), Some("no answer in time"));
     }
 
     /// A path that never worked is abandoned after one failure, and a path that has worked after three failures in a
@@ -342,8 +354,8 @@ mod tests {
     #[test]
     fn repeated_failures_switch_the_path() {
         let proxy = proxy("");
-        let past = || proxy.reached()[0].past.clone();
-        let fail = |begun: &Progress, why: &str| proxy.ended(EC2, begun, Err(why.to_owned()));
+        let past = || proxy.reached()[0].bypass_reason.clone();
+        let fail = |begun: &EndpointPathState, why: &str| proxy.ended(EC2, begun, Err(why.to_owned()));
         let begun = begin(&proxy);
         assert_eq!(past(), None);
         (0..8).for_each(|_| fail(&begun, "refused"));

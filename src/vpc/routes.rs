@@ -7,8 +7,8 @@ use aws_sdk_ec2::types::{Route, RouteOrigin, RouteState, RouteTable};
 
 use super::{CloudError, ObservedRoutes, UnmanagedRoute};
 use ipnet::IpNet;
-use vipd_cloud_traits::inspect::{TableFacts, UnmanagedTables};
-use vipd_model::{EniId, Observed, RouteKey, RouteTableId, Vip};
+use vipd_cloud_traits::inspect::{RouteTableAttributes, UnmanagedRouteTables};
+use vipd_model::{EniId, ObservedRoute, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";
 
@@ -49,10 +49,10 @@ pub(super) fn observed_routes(
 }
 
 /// Extracts the attributes of a route table that `vipctl doctor` needs.
-pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
+pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<RouteTableAttributes> {
     let local = found.routes().iter().filter(|route| route.gateway_id() == Some("local"));
     let cidrs = local.flat_map(|r| [r.destination_cidr_block(), r.destination_ipv6_cidr_block()]);
-    Some(TableFacts {
+    Some(RouteTableAttributes {
         id: found.route_table_id()?.parse().ok()?,
         vpc: found.vpc_id().unwrap_or_default().to_owned(),
         owner: found.owner_id().unwrap_or_default().to_owned(),
@@ -64,8 +64,8 @@ pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
 pub(super) fn unmanaged_tables<'a>(
     tables: impl Iterator<Item = &'a RouteTable>,
     vips: &[Vip],
-) -> UnmanagedTables {
-    let mut all = UnmanagedTables::default();
+) -> UnmanagedRouteTables {
+    let mut all = UnmanagedRouteTables::default();
     for table in tables {
         all.routes.extend(unmanaged(table, vips));
         if table.routes().iter().any(|route| vips.iter().any(|vip| leads_to(route, *vip))) {
@@ -129,11 +129,11 @@ fn is_created(route: &Route) -> bool {
 /// Returns the VIP's route in this table. An advertised route counts as missing, because EC2 can replace only routes
 /// made by `CreateRoute`. In that case, the second return value is the source of the advertisement. If a table has both
 /// kinds of route, the created route takes precedence.
-fn vip_route(found: &RouteTable, vip: Vip) -> (Observed, Option<String>) {
+fn vip_route(found: &RouteTable, vip: Vip) -> (ObservedRoute, Option<String>) {
     let all = || found.routes().iter().filter(|route| leads_to(route, vip));
     match all().find(|route| is_created(route)) {
         Some(route) => (observed_route(route), None),
-        None => (Observed::Missing, all().next().map(advertiser)),
+        None => (ObservedRoute::Missing, all().next().map(advertiser)),
     }
 }
 
@@ -161,11 +161,11 @@ fn leads_to(route: &Route, vip: Vip) -> bool {
     ip.parse() == Ok(vip.ip()) && len.parse() == Ok(vip.prefix_len())
 }
 
-fn observed_route(route: &Route) -> Observed {
+fn observed_route(route: &Route) -> ObservedRoute {
     let eni: Option<EniId> = route.network_interface_id().and_then(|eni| eni.parse().ok());
     match route.state() {
-        None | Some(RouteState::Active) => Observed::Active(eni),
+        None | Some(RouteState::Active) => ObservedRoute::Active(eni),
         // EC2 forwards no traffic in any other state, such as "blackhole" or "filtered".
-        Some(_) => Observed::Blackhole(eni),
+        Some(_) => ObservedRoute::Blackhole(eni),
     }
 }

@@ -24,7 +24,7 @@ const IDS_MAX: usize = 100;
 const UNMANAGED_ROUTES_MAX: usize = 1_000;
 
 /// The configured selection of route tables, and the current strategy for reading them.
-pub(super) struct Tables {
+pub(super) struct RouteTableSelector {
     pub(super) listed: Vec<RouteTableId>,
     tag: Option<(String, String)>,
     /// The reduced page size, and the time at which it was reduced.
@@ -35,7 +35,7 @@ pub(super) struct Tables {
     avoid_vpc: Mutex<Option<Time>>,
 }
 
-impl Tables {
+impl RouteTableSelector {
     pub(super) fn of(config: &AwsConfig) -> Self {
         let (listed, tag) = (config.route_tables.clone(), config.route_table_tag.clone());
         Self { listed, tag, small_pages: Mutex::default(), vpc: OnceLock::new(), avoid_vpc: Mutex::default() }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::ec2::Ec2;
-use super::{Stamp, UnmanagedRoute};
-use vipd_cloud_traits::inspect::Inspect as _;
-use vipd_config::InForce;
+use super::ec2::Ec2Client;
+use super::{Ec2RequestStamp, UnmanagedRoute};
+use vipd_cloud_traits::inspect::CloudInspector as _;
+use vipd_config::ActiveConfig;
 use vipd_engine::decide::Gate;
 use vipd_runtime::send_if_changed;
 
@@ -24,10 +24,10 @@ const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls the VPC's tables whenever this member is the owner. Other members need not poll, because `status` shows the
 /// owner's view. If a read fails, the previous result is kept. Runs until the process exits.
 pub async fn watch(
-    mut config: watch::Receiver<InForce>,
-    cloud: Arc<Ec2>,
+    mut config: watch::Receiver<ActiveConfig>,
+    cloud: Arc<Ec2Client>,
     gate: Arc<Gate>,
-    stamp: watch::Receiver<Stamp>,
+    stamp: watch::Receiver<Ec2RequestStamp>,
     found: watch::Sender<Vec<UnmanagedRoute>>,
 ) {
     loop {

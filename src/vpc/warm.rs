@@ -7,15 +7,19 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::Stamp;
-use super::ec2::Ec2;
-use vipd_config::InForce;
+use super::Ec2RequestStamp;
+use super::ec2::Ec2Client;
+use vipd_config::ActiveConfig;
 
 /// How often a request is sent to keep each connection open. This is well below the idle timeout (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the process exits.
-pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watch::Receiver<Stamp>) {
+pub async fn keep(
+    config: watch::Receiver<ActiveConfig>,
+    cloud: Arc<Ec2Client>,
+    stamp: watch::Receiver<Ec2RequestStamp>,
+) {
     loop {
         let (now, config) = (*stamp.borrow(), Arc::clone(&config.borrow().config));
         // A witness needs no warm connections, because it never changes a route.

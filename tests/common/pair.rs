@@ -8,7 +8,7 @@ use vipd_raft::Consensus;
 pub async fn first_leads(a: &Consensus, b: &Consensus, bound: Duration) -> bool {
     let led = async {
         loop {
-            let held = a.lifelines() == 1 && b.lifelines() == 1;
+            let held = a.lifeline_count() == 1 && b.lifeline_count() == 1;
             let leader = a.view().leader;
             if held && leader.is_some() && leader == b.view().leader {
                 return leader == Some(a.incarnation());

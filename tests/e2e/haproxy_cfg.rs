@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::Command;
 
-use vipd_haproxy_cfg::{Config, Mode};
+use vipd_haproxy_cfg::{ParsedHaproxyCfg, ProxyMode};
 use vipd_testkit::tool::tool;
 
 use crate::harness::haproxy::Standalone;
@@ -46,10 +46,10 @@ fn run(text: &str) -> (Vec<Row>, BTreeSet<u16>) {
 }
 
 fn assert_agree(text: &str) {
-    let (model, (rows, ports)) = (Config::parse("haproxy.cfg", text), run(text));
-    let modes = |kind: &str| -> BTreeMap<&str, Option<Mode>> {
+    let (model, (rows, ports)) = (ParsedHaproxyCfg::parse("haproxy.cfg", text), run(text));
+    let modes = |kind: &str| -> BTreeMap<&str, Option<ProxyMode>> {
         let of_kind = rows.iter().filter(|row| row["svname"] == kind);
-        of_kind.map(|row| (row["pxname"].as_str(), Some(Mode::parse(&row["mode"])))).collect()
+        of_kind.map(|row| (row["pxname"].as_str(), Some(ProxyMode::parse(&row["mode"])))).collect()
     };
     let frontends =
         model.frontends.iter().map(|frontend| (frontend.name.as_str(), frontend.proxy.settings.mode));
@@ -117,7 +117,8 @@ fn the_parser_knows_every_section_of_the_newest_haproxy() {
     let mut sections = sections_of(&tool("newest-haproxy"));
     assert!(["backend", "global", "userlist"].iter().all(|name| sections.contains(*name)), "{sections:?}");
     sections.retain(|name| {
-        let model = Config::parse("haproxy.cfg", &format!("backend first\n{name} second\nserver one a:1"));
+        let model =
+            ParsedHaproxyCfg::parse("haproxy.cfg", &format!("backend first\n{name} second\nserver one a:1"));
         !model.backend("first").unwrap().servers.is_empty()
     });
     assert!(sections.is_empty(), "add {sections:?} to OTHER_SECTIONS in src/haproxy-cfg/parser.rs");

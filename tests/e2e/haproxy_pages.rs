@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use vipd_config::root::Root;
+use vipd_config::root::FilesystemRoot;
 use vipd_config::{Config, HealthConfig};
 use vipd_doctor_checks::haproxy::lacking_settings;
 
@@ -92,7 +92,8 @@ fn examine([defaults, frontend, backend, sorry]: Form) -> (bool, String) {
     }
     std::fs::create_dir_all(dir.path().join("etc/haproxy")).unwrap();
     std::fs::write(dir.path().join("etc/haproxy/haproxy.cfg"), config.replace("DIR", "")).unwrap();
-    let lacking = lacking_settings(&Root::new(dir.path()), &health()).map_or_default(|found| found.finding);
+    let lacking =
+        lacking_settings(&FilesystemRoot::new(dir.path()), &health()).map_or_default(|found| found.finding);
 
     let haproxy = Standalone::start(&config.replace("DIR", dir.path().to_str().unwrap()));
     let (line, expected) = blocks("Test the page", "console")[0].split_once('\n').unwrap();

@@ -12,7 +12,7 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
+use vipd_transport::tls::{ExpectedPeer, TlsCredentials, TlsFilePaths};
 
 use crate::harness::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::harness::status::others;
@@ -28,9 +28,13 @@ fn grpc_health_and_reflection_respond() {
         Endpoint::from_shared(socket.clone()).unwrap().connect().await.unwrap()
     });
     let file = |name: &str| lab.dir.join("pki").join(name);
-    let files =
-        Files { ca: file("ca.pem"), cert: file("viewer-lab.pem"), key: file("viewer-lab.key"), crl: None };
-    let viewer = Arc::new(Credentials::of_person(files).unwrap());
+    let files = TlsFilePaths {
+        ca: file("ca.pem"),
+        cert: file("viewer-lab.pem"),
+        key: file("viewer-lab.key"),
+        crl: None,
+    };
+    let viewer = Arc::new(TlsCredentials::of_person(files).unwrap());
     let connect = tower::service_fn(move |_| {
         let viewer = Arc::clone(&viewer);
         async move { viewer.connect(ExpectedPeer::AnyMember, "10.0.1.10:7401").await.map(TokioIo::new) }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
-use vipd_model::Release;
+use vipd_model::ReleaseVersion;
 
 use crate::harness::clients::Expect as _;
 use crate::harness::lab::{
@@ -272,7 +272,7 @@ fn the_previous_vipctl_drives_this_version() {
         assert!(output.status.success(), "vipctl {arguments:?}: {output:?}");
         text(&output.stdout)
     };
-    assert!(vipctl(&["--version"]).starts_with(&format!("vipctl {}.", Release::PREVIOUS)));
+    assert!(vipctl(&["--version"]).starts_with(&format!("vipctl {}.", ReleaseVersion::PREVIOUS)));
     vipctl(&["in-service", "--all", "--wait", "30s"]);
     vipctl(&["transfer-leader", "--to", target]);
     lab.client_reaches(target);

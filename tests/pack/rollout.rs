@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use vipd_model::Release;
+use vipd_model::ReleaseVersion;
 use vipd_testkit::tool::tool;
 
 use crate::harness::booted::Booted;
@@ -42,7 +42,7 @@ systemctl daemon-reload; systemctl restart haproxy; vipctl in-service --wait 1m
 "#;
 
 fn install_previous_release(operator: &Operator<'_>, hosts: &[Booted]) {
-    let version = Release::PREVIOUS.to_string();
+    let version = ReleaseVersion::PREVIOUS.to_string();
     let dir = tempfile::tempdir().unwrap();
     let programs = tool("released").join(&version);
     ok(Command::new("sh")
@@ -84,7 +84,7 @@ fn assert_running(operator: &Operator<'_>, hosts: &[Booted], header: &str) {
 
 fn an_upgrade_moves_nobody(operator: &Operator<'_>, hosts: &[Booted]) {
     let upgrade = format!("vipctl rollout package {}", package().display());
-    assert!(hosts[0].ok(&["vipd", "--version"]).contains(&Release::PREVIOUS.to_string()));
+    assert!(hosts[0].ok(&["vipd", "--version"]).contains(&ReleaseVersion::PREVIOUS.to_string()));
     let last_move = status(operator)["last_move"]["at"].clone();
     roll(operator, &upgrade, 0);
     let status = status(operator);

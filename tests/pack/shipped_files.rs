@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use vipd_api::problem::Kind;
+use vipd_api::problem::ProblemKind;
 use vipd_testkit::tool::tool;
 
 use crate::harness::tools::{ok, read, repo};
@@ -28,7 +28,7 @@ fn the_alerts_pass_promtool() {
 fn every_problem_that_degrades_the_cluster_raises_an_alert() {
     let mut series = Vec::new();
     let mut expected = Vec::new();
-    for key in Kind::errors().map(String::from) {
+    for key in ProblemKind::errors().map(String::from) {
         let name = format!(r#"vipd_problem{{job="vipd-{key}", instance="az-a", key="{key}"}}"#);
         series.push(json!({"series": name, "values": "1x120"}));
         expected.push(json!({"labels": format!(r#"{{job="vipd-{key}"}}"#), "value": 1}));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_model::mutant::Mutant;
 
 use crate::checks::harm::NO_HARM;
@@ -206,7 +206,7 @@ fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::ServeAfterZonal => (zonal::plan(Story::RoutingChanges), &[zonal::SEAMLESS]),
         Mutant::AssociateAgain => (elastic_ips::plan(Storyline::AssociationsLag), &[ASSOCIATED_ONCE]),
         Mutant::DisplaceForeignIp => (elastic_ips::plan(Storyline::ForeignIp), &[FREE_ADDRESS]),
-        Mutant::SharedGrace => (silent_hosts::plan(Storyline::LinkFlaps, Routing::Zonal), &[SERVED]),
+        Mutant::SharedGrace => (silent_hosts::plan(Storyline::LinkFlaps, RoutingMode::Zonal), &[SERVED]),
         Mutant::Diverged => (restored_backups::plan(Third::IsDown), &[SAME_LEDGERS]),
         Mutant::KeepInherited => (stale_reads::inherited_move(), &[NO_HARM]),
         Mutant::CancelOnTrustedRead => (stale_reads::slow_disks(), &[NO_STORM]),
@@ -224,7 +224,7 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::LateAssociation => (Story::AssociationIsLate, &[SERVED]),
         _ => return None,
     };
-    Some((needless_moves::plan(story, Routing::Zonal), caught_by))
+    Some((needless_moves::plan(story, RoutingMode::Zonal), caught_by))
 }
 
 /// The guards for routine work and ordinary faults are caught by a cell of the table.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 
 use crate::checks::budget::Class;
 use crate::env_number;
@@ -29,7 +29,7 @@ fn plan(seed: u64) -> Plan {
         return Plan::of_seed(seed / 8);
     }
     let rng = &mut SmallRng::seed_from_u64(seed ^ 0x7365_656b);
-    let is_assigned = |setup: Setup| setup.routing == Routing::Zonal || setup.elastic_ips > 0;
+    let is_assigned = |setup: Setup| setup.routing == RoutingMode::Zonal || setup.elastic_ips > 0;
     let (needs_assignment, may_exceed_budget) = (rng.random_ratio(3, 4), rng.random_ratio(1, 10));
     let is_wanted = |conditions: &Conditions| {
         conditions.lasting_faults().is_some_and(|faults| faults.class < Class::Many || may_exceed_budget)

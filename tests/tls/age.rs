@@ -13,10 +13,10 @@ use tonic::{Code, Status};
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::{HelloRequest, StatusRequest};
-use vipd_node::rpc::listen::{routes, serve_operators_until, serve_peers_until};
-use vipd_raft::{Dial as _, GrpcDialer};
-use vipd_transport::conn::caller::Age;
-use vipd_transport::tls::{Credentials, ExpectedPeer, Transport};
+use vipd_node::rpc::listen::{admin_routes, serve_operators_until, serve_peers_until};
+use vipd_raft::{GrpcDialer, PeerDialer as _};
+use vipd_transport::conn::caller::ConnectionAgeLimits;
+use vipd_transport::tls::{ClusterTransport, ExpectedPeer, TlsCredentials};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki};
@@ -24,7 +24,8 @@ use crate::pki::{Kind, Pki};
 const BOUND: Duration = Duration::from_secs(20);
 
 /// In place of an hour.
-const AGE: Age = Age { max: Duration::from_millis(500), grace: Duration::from_millis(500) };
+const AGE: ConnectionAgeLimits =
+    ConnectionAgeLimits { max: Duration::from_millis(500), grace: Duration::from_millis(500) };
 
 struct Ports {
     pki: Pki,
@@ -37,20 +38,20 @@ struct Ports {
 async fn ports() -> Ports {
     let pki = Pki::new();
     let files = pki.issue("member/az-a");
-    let mine = Arc::new(Credentials::of_member(files, &name("edge"), &name("az-a")).unwrap());
-    let transport = Transport::Mutual(mine);
+    let mine = Arc::new(TlsCredentials::of_member(files, &name("edge"), &name("az-a")).unwrap());
+    let transport = ClusterTransport::Mutual(mine);
     let member = member::new(None).await;
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (peers, persons) = (bind().await, bind().await);
     let (peer, operators) = (peers.local_addr().unwrap(), persons.local_addr().unwrap());
-    serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifelines(), AGE);
+    serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifeline_acceptor(), AGE);
     let (handler, kept) = handler();
-    serve_operators_until(persons, &transport, routes(handler).await.unwrap(), AGE);
+    serve_operators_until(persons, &transport, admin_routes(handler).await.unwrap(), AGE);
     Ports { pki, peer, operators, _member: member, _kept: Box::new(kept) }
 }
 
 /// A channel that connects again by itself, and how often it did.
-pub fn channel(mine: impl Into<Arc<Credentials>>, address: SocketAddr) -> (Channel, Arc<AtomicUsize>) {
+pub fn channel(mine: impl Into<Arc<TlsCredentials>>, address: SocketAddr) -> (Channel, Arc<AtomicUsize>) {
     let (mine, count) = (mine.into(), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);
     let connect = tower::service_fn(move |_| {
@@ -58,7 +59,7 @@ pub fn channel(mine: impl Into<Arc<Credentials>>, address: SocketAddr) -> (Chann
         async move {
             let wire = mine.connect(ExpectedPeer::AnyMember, &address.to_string()).await?;
             count.fetch_add(1, Ordering::SeqCst);
-            Ok::<_, vipd_transport::tls::ConnectError>(TokioIo::new(wire))
+            Ok::<_, vipd_transport::tls::TransportConnectError>(TokioIo::new(wire))
         }
     });
     (Endpoint::from_static("http://vipd").connect_with_connector_lazy(connect), count)
@@ -114,8 +115,8 @@ pub async fn ask(channel: &Channel) -> Result<(), Status> {
 #[tokio::test]
 async fn both_ports_let_no_connection_grow_old_and_calls_go_on() {
     let ports = ports().await;
-    let b = Credentials::of_member(ports.pki.issue("member/az-b"), &name("edge"), &name("az-b")).unwrap();
-    let alice = Credentials::of_person(ports.pki.issue("operator/alice")).unwrap();
+    let b = TlsCredentials::of_member(ports.pki.issue("member/az-b"), &name("edge"), &name("az-b")).unwrap();
+    let alice = TlsCredentials::of_person(ports.pki.issue("operator/alice")).unwrap();
     let (peer, connected) = channel(b, ports.peer);
     calls(&connected, 4, || greet(&peer, "az-b")).await.expect("no call fails");
     let (operators, connected) = channel(alice, ports.operators);
@@ -147,7 +148,7 @@ async fn fault_64_an_expired_member_is_refused_when_its_connection_ends() {
     let kind = |serial, ends_in_s| Kind { serial: Some(serial), ends_in_s, ..Kind::default() };
     let member = |who: &str, kind: &Kind| {
         let files = ports.pki.issue_as(who, &format!("member/{who}"), kind);
-        Credentials::of_member(files, &name("edge"), &name(who)).unwrap()
+        TlsCredentials::of_member(files, &name("edge"), &name(who)).unwrap()
     };
     let (b, _) = channel(member("az-b", &kind(11, None)), ports.peer);
     greet(&b, "az-b").await.expect("is let in");
@@ -210,10 +211,10 @@ async fn who_takes_no_answer_holds_no_connection_open() {
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (peers, persons) = (bind().await, bind().await);
     let ports = [peers.local_addr().unwrap(), persons.local_addr().unwrap()];
-    let transport = Transport::Insecure;
-    serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifelines(), AGE);
+    let transport = ClusterTransport::Insecure;
+    serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifeline_acceptor(), AGE);
     let (handler, _kept) = handler();
-    serve_operators_until(persons, &transport, routes(handler).await.unwrap(), AGE);
+    serve_operators_until(persons, &transport, admin_routes(handler).await.unwrap(), AGE);
     for port in ports {
         let mut wire = little_room().connect(port).await.unwrap();
         wire.write_all(&[PREFACE, &SETTINGS].concat()).await.unwrap();
@@ -228,7 +229,8 @@ async fn who_is_called_and_takes_nothing_is_let_go() {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let carrier = GrpcDialer::closing(Transport::Insecure, AGE.max).dial("az-a", &address).unwrap();
+    let carrier =
+        GrpcDialer::with_closing_age(ClusterTransport::Insecure, AGE.max).dial("az-a", &address).unwrap();
     let call = tokio::spawn(async move {
         let hello = HelloRequest { cluster: "edge".into(), member: "az-b".into(), incarnation: 5 };
         PeerClient::new(carrier).hello(hello).await.map(drop)
@@ -243,7 +245,7 @@ async fn who_is_called_and_takes_nothing_is_let_go() {
 #[tokio::test]
 async fn a_call_that_does_not_end_holds_no_connection_open() {
     let ports = ports().await;
-    let b = Credentials::of_member(ports.pki.issue("member/az-b"), &name("edge"), &name("az-b")).unwrap();
+    let b = TlsCredentials::of_member(ports.pki.issue("member/az-b"), &name("edge"), &name("az-b")).unwrap();
     let mut wire = b.connect(ExpectedPeer::AnyMember, &ports.peer.to_string()).await.unwrap();
     // HTTP/2's preface, empty settings, and a request whose body does not come (RFC 9113).
     let path = b"/vipd.v1.Peer/Hello";

@@ -6,7 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
 use time::{Duration, OffsetDateTime};
-use vipd_transport::tls::{Credentials, Files};
+use vipd_transport::tls::{TlsCredentials, TlsFilePaths};
 
 use crate::pki::chmod;
 
@@ -52,13 +52,13 @@ fn load(ca: &str, certificates: &[&str], key: &str) -> Result<(), String> {
         chmod(&path, 0o600);
         path
     };
-    let files = Files {
+    let files = TlsFilePaths {
         ca: write("ca", ca),
         cert: write("cert", &certificates.concat()),
         key: write("key", key),
         crl: None,
     };
-    let loaded = Credentials::of_member(files, &"edge".parse().unwrap(), &"az-a".parse().unwrap());
+    let loaded = TlsCredentials::of_member(files, &"edge".parse().unwrap(), &"az-a".parse().unwrap());
     loaded.map(drop).map_err(|error| format!("{error}; {}", error.next()))
 }
 

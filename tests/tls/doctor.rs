@@ -2,8 +2,8 @@
 
 use vipd_config::Config;
 use vipd_doctor_checks::certificate::tls;
-use vipd_doctor_checks::finding::{Finding, Level};
-use vipd_doctor_checks::host::Root;
+use vipd_doctor_checks::finding::{DoctorFinding, FindingLevel};
+use vipd_doctor_checks::host::FilesystemRoot;
 use vipd_model::WallMs;
 
 use crate::pki::Pki;
@@ -22,12 +22,12 @@ fn member() -> (Pki, Config) {
     (pki, Config::parse(text.as_bytes(), "vipd.toml", None).unwrap())
 }
 
-fn in_days(config: &Config, days: i64) -> Vec<Finding> {
+fn in_days(config: &Config, days: i64) -> Vec<DoctorFinding> {
     let at = time::OffsetDateTime::now_utc() + time::Duration::days(days);
-    tls(&Root::new("/"), config, WallMs(u64::try_from(at.unix_timestamp()).unwrap() * 1000))
+    tls(&FilesystemRoot::new("/"), config, WallMs(u64::try_from(at.unix_timestamp()).unwrap() * 1000))
 }
 
-fn levels(found: &[Finding]) -> Vec<Level> {
+fn levels(found: &[DoctorFinding]) -> Vec<FindingLevel> {
     found.iter().map(|f| f.level).collect()
 }
 
@@ -35,11 +35,11 @@ fn levels(found: &[Finding]) -> Vec<Level> {
 fn a_certificate_before_its_time_and_a_list_after_it_are_findings() {
     let (pki, config) = member();
     let at = |days: i64| levels(&in_days(&config, days));
-    assert_eq!(at(-2), [Level::Fail, Level::Ok], "not yet");
-    assert_eq!(at(1), [Level::Ok, Level::Ok]);
-    assert_eq!(at(31), [Level::Ok, Level::Warn], "the list is overdue");
-    assert_eq!(at(80), [Level::Warn, Level::Warn], "ten days are left");
-    assert_eq!(at(91), [Level::Fail, Level::Warn]);
+    assert_eq!(at(-2), [FindingLevel::Fail, FindingLevel::Ok], "not yet");
+    assert_eq!(at(1), [FindingLevel::Ok, FindingLevel::Ok]);
+    assert_eq!(at(31), [FindingLevel::Ok, FindingLevel::Warn], "the list is overdue");
+    assert_eq!(at(80), [FindingLevel::Warn, FindingLevel::Warn], "ten days are left");
+    assert_eq!(at(91), [FindingLevel::Fail, FindingLevel::Warn]);
     let early = &in_days(&config, -2)[0];
     assert!(early.finding.contains("is valid from ") && early.mend.contains("timedatectl"), "{early:?}");
     let overdue = &in_days(&config, 31)[1];
@@ -51,7 +51,7 @@ fn a_certificate_before_its_time_and_a_list_after_it_are_findings() {
         earlier + &std::fs::read_to_string(pki.write_list("next.pem", 2, &[], 60)).unwrap(),
     )
     .unwrap();
-    assert_eq!(at(31), [Level::Ok, Level::Ok], "the file has the next list too");
+    assert_eq!(at(31), [FindingLevel::Ok, FindingLevel::Ok], "the file has the next list too");
     std::fs::write(&list, "nothing").unwrap();
-    assert_eq!(at(1), [Level::Ok, Level::Warn], "no list any more");
+    assert_eq!(at(1), [FindingLevel::Ok, FindingLevel::Warn], "no list any more");
 }

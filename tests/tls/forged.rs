@@ -14,9 +14,9 @@ use vipd_api::proto::{
     append_response, entry,
 };
 use vipd_engine::ledger::Ledger;
-use vipd_model::{GroupId, Term, Time};
-use vipd_raft::{Answer, Delegated, Verb, Who};
-use vipd_transport::tls::{Credentials, ExpectedPeer, Principal, Transport};
+use vipd_model::{ClusterId, Term, Time};
+use vipd_raft::{DelegatedCommand, DelegatedRequest, DelegatedResponse, OperatorIdentity};
+use vipd_transport::tls::{CallerPrincipal, ClusterTransport, ExpectedPeer, TlsCredentials};
 
 use crate::member::{self, GROUP, Running, name};
 use crate::pki::Pki;
@@ -34,18 +34,18 @@ struct Scene {
 impl Scene {
     async fn new() -> Self {
         let pki = Pki::new();
-        let mine = Credentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap();
+        let mine = TlsCredentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap();
         let member = member::new(Some(GROUP)).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        member.serve(listener, &Transport::Mutual(Arc::new(mine)));
+        member.serve(listener, &ClusterTransport::Mutual(Arc::new(mine)));
         Self { pki, address, running: member.start().await }
     }
 
     /// Speaks with that member's certificate.
     async fn client(&self, who: &str) -> PeerClient<Channel> {
         let files = self.pki.issue(&format!("member/{who}"));
-        let credentials = Arc::new(Credentials::of_member(files, &name("edge"), &name(who)).unwrap());
+        let credentials = Arc::new(TlsCredentials::of_member(files, &name("edge"), &name(who)).unwrap());
         let address = self.address.clone();
         let connect = tower::service_fn(move |_| {
             let (credentials, address) = (Arc::clone(&credentials), address.clone());
@@ -163,7 +163,7 @@ async fn fault_65_nobody_greets_founds_or_joins_in_anothers_name() {
     assert_eq!(c.hello(hello("az-c")).await.unwrap().into_inner().member, "az-a");
     let join = |member: &str| JoinRequest {
         cluster: "edge".into(),
-        group: GroupId(7).to_bytes(),
+        group: ClusterId(7).to_bytes(),
         member: member.into(),
         incarnation: C,
         ..Default::default()
@@ -257,7 +257,8 @@ impl Scene {
                 client.report(ReportRequest { envelope, member, ..Default::default() }).await.map(drop)
             }
             "Forward" => {
-                let verb = Some(Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() }));
+                let verb =
+                    Some(DelegatedCommand::Order(OrderRequest { order: 1, ..OrderRequest::default() }));
                 let (who, role) = ("spiffe://edge/operator/alice".into(), "operator".into());
                 client.forward(ForwardRequest { envelope, verb, who, role }).await.map(drop)
             }
@@ -269,7 +270,7 @@ impl Scene {
     fn known(&self) -> (Term, u64, u64, Option<Time>, u64) {
         let view = self.running.group.view();
         let applied = self.running.group.applied().borrow().index;
-        (view.term, view.last_index, view.membership, view.heard, applied)
+        (view.term, view.last_index, view.membership_version, view.last_append_at, applied)
     }
 }
 
@@ -320,7 +321,7 @@ async fn fault_65_no_message_is_taken_from_another_than_its_sender() {
 }
 
 /// What an operator may ask, and a viewer may not.
-fn orders() -> [Verb; 5] {
+fn orders() -> [DelegatedCommand; 5] {
     use vipd_api::proto::members_request::Change;
     let members = |change: Change| MembersRequest {
         change: change.into(),
@@ -328,17 +329,17 @@ fn orders() -> [Verb; 5] {
         ..Default::default()
     };
     [
-        Verb::Transfer(TransferLeaderRequest::default()),
-        Verb::Order(OrderRequest { order: 1, member: "az-b".into(), ..OrderRequest::default() }),
-        Verb::Members(members(Change::Remove)),
-        Verb::Members(members(Change::List)),
-        Verb::Examine(ExamineRequest {}),
+        DelegatedCommand::Transfer(TransferLeaderRequest::default()),
+        DelegatedCommand::Order(OrderRequest { order: 1, member: "az-b".into(), ..OrderRequest::default() }),
+        DelegatedCommand::Members(members(Change::Remove)),
+        DelegatedCommand::Members(members(Change::List)),
+        DelegatedCommand::Examine(ExamineRequest {}),
     ]
 }
 
 /// The kind of failure: this member has a desk that belongs to no group, so that what comes there is answered so.
-fn kind(answer: Option<Answer>) -> String {
-    let Some(Answer::Failure(failure)) = answer else { panic!("{answer:?}") };
+fn kind(answer: Option<DelegatedResponse>) -> String {
+    let Some(DelegatedResponse::Failure(failure)) = answer else { panic!("{answer:?}") };
     assert!(!failure.cause.is_empty() && !failure.next.is_empty(), "{failure:?}");
     failure.kind
 }
@@ -352,9 +353,9 @@ async fn fault_64_what_a_member_passes_on_needs_the_role_of_an_operator() {
     let answering = handler.clone();
     scene.running.group.set_delegation_handler(Box::new(move |passed| {
         let handler = answering.clone();
-        Box::pin(async move { handler.answer(passed).await })
+        Box::pin(async move { handler.answer_delegated(passed).await })
     }));
-    let mut pass_on = async |verb: &Verb, who: &str, role: &str| {
+    let mut pass_on = async |verb: &DelegatedCommand, who: &str, role: &str| {
         let request = ForwardRequest {
             envelope: scene.envelope(B),
             verb: Some(verb.clone()),
@@ -373,10 +374,14 @@ async fn fault_64_what_a_member_passes_on_needs_the_role_of_an_operator() {
         let operator = pass_on(&verb, "spiffe://edge/operator/alice", "operator").await;
         assert!(["no-quorum", "usage"].contains(&operator.as_str()), "{verb:?}: {operator}");
         // Without TLS nobody has a role, here as on every port.
-        let passed = Delegated { verb: verb.clone(), by: Principal::Unproven, who: Who::default() };
-        assert_ne!(kind(Some(handler.answer(passed).await)), "refused", "{verb:?}");
+        let passed = DelegatedRequest {
+            command: verb.clone(),
+            sender: CallerPrincipal::Unproven,
+            operator: OperatorIdentity::default(),
+        };
+        assert_ne!(kind(Some(handler.answer_delegated(passed).await)), "refused", "{verb:?}");
     }
     // Members read each other's status for themselves.
-    let status = Verb::Status(StatusRequest { local: true, shared: false });
+    let status = DelegatedCommand::Status(StatusRequest { local: true, shared: false });
     assert_eq!(pass_on(&status, "", "").await, "no-quorum");
 }

@@ -7,7 +7,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use vipd_model::Name;
 use vipd_transport::tls::{
-    ConnectError, Credentials, ExpectedPeer, Files, Port, Principal, Refusal, Transport, Wire, refusal,
+    CallerPrincipal, CertificateRejection, ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream,
+    TlsCredentials, TlsFilePaths, TransportConnectError, find_rejection,
 };
 
 use crate::pki::{Kind, Pki, expired};
@@ -18,17 +19,17 @@ pub fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-pub fn member(files: &Files, who: &str) -> Arc<Credentials> {
-    Arc::new(Credentials::of_member(files.clone(), &name("edge"), &name(who)).unwrap())
+pub fn member(files: &TlsFilePaths, who: &str) -> Arc<TlsCredentials> {
+    Arc::new(TlsCredentials::of_member(files.clone(), &name("edge"), &name(who)).unwrap())
 }
 
 /// What each end made of the other. The client reads: only then does it know whether it was let in.
 pub async fn meet(
-    server: &Arc<Credentials>,
-    port: Port,
-    client: Arc<Credentials>,
+    server: &Arc<TlsCredentials>,
+    port: ListenerPortKind,
+    client: Arc<TlsCredentials>,
     whom: ExpectedPeer,
-) -> (Result<Principal, String>, Result<(), String>) {
+) -> (Result<CallerPrincipal, String>, Result<(), String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = async {
@@ -39,12 +40,12 @@ pub async fn meet(
         Ok(principal)
     };
     let call = async {
-        let told = |e: &(dyn std::error::Error + 'static)| match refusal(e) {
-            Some(Refusal::Mine(why)) => format!("refused by me: {why}"),
-            Some(Refusal::Theirs(why)) => format!("refused by them: {why}"),
+        let told = |e: &(dyn std::error::Error + 'static)| match find_rejection(e) {
+            Some(CertificateRejection::ByUs(why)) => format!("refused by me: {why}"),
+            Some(CertificateRejection::ByPeer(why)) => format!("refused by them: {why}"),
             None => e.to_string(),
         };
-        let transport = Transport::Mutual(client);
+        let transport = ClusterTransport::Mutual(client);
         let mut wire = transport.connect(whom, &address, BOUND).await.map_err(|e| told(&e))?;
         wire.read_exact(&mut [0]).await.map_err(|e| told(&e))?;
         Ok(())
@@ -60,17 +61,17 @@ pub fn member_a() -> ExpectedPeer {
 async fn each_port_takes_its_own_roles() {
     let pki = Pki::new();
     let server = member(&pki.issue("member/az-a"), "az-a");
-    let person = |who: &str| Arc::new(Credentials::of_person(pki.issue(who)).unwrap());
+    let person = |who: &str| Arc::new(TlsCredentials::of_person(pki.issue(who)).unwrap());
     let (b, alice, eve) =
         (member(&pki.issue("member/az-b"), "az-b"), person("operator/alice"), person("viewer/eve"));
     for (port, client, whom, allowed) in [
-        (Port::Peer, &b, member_a(), true),
-        (Port::Operators, &alice, ExpectedPeer::AnyMember, true),
-        (Port::Operators, &eve, ExpectedPeer::AnyMember, true),
+        (ListenerPortKind::Peer, &b, member_a(), true),
+        (ListenerPortKind::Operators, &alice, ExpectedPeer::AnyMember, true),
+        (ListenerPortKind::Operators, &eve, ExpectedPeer::AnyMember, true),
     ] {
         let (principal, told) = meet(&server, port, Arc::clone(client), whom).await;
         assert_eq!(told.is_ok(), allowed);
-        assert_eq!(principal, Ok(Principal::Proven(client.identity())));
+        assert_eq!(principal, Ok(CallerPrincipal::Proven(client.identity())));
     }
 }
 
@@ -78,11 +79,11 @@ async fn each_port_takes_its_own_roles() {
 async fn fault_64_a_role_on_the_other_port_is_refused_in_the_handshake() {
     let pki = Pki::new();
     let server = member(&pki.issue("member/az-a"), "az-a");
-    let person = |who: &str| Arc::new(Credentials::of_person(pki.issue(who)).unwrap());
+    let person = |who: &str| Arc::new(TlsCredentials::of_person(pki.issue(who)).unwrap());
     for (port, client) in [
-        (Port::Operators, member(&pki.issue("member/az-b"), "az-b")),
-        (Port::Peer, person("operator/alice")),
-        (Port::Peer, person("viewer/eve")),
+        (ListenerPortKind::Operators, member(&pki.issue("member/az-b"), "az-b")),
+        (ListenerPortKind::Peer, person("operator/alice")),
+        (ListenerPortKind::Peer, person("viewer/eve")),
     ] {
         let (principal, told) = meet(&server, port, Arc::clone(&client), member_a()).await;
         let why = principal.expect_err("is refused");
@@ -99,7 +100,7 @@ async fn fault_64_a_certificate_of_another_ca_or_cluster_or_one_that_is_over() {
     let (pki, other, namesake) = (Pki::new(), Pki::named("another"), Pki::new());
     let server = member(&pki.issue("member/az-a"), "az-a");
     // Of the other CA, but trusting this one, so that it is the server who refuses.
-    let stranger = Files { ca: pki.path("ca.pem"), ..other.issue("member/az-b") };
+    let stranger = TlsFilePaths { ca: pki.path("ca.pem"), ..other.issue("member/az-b") };
     let foreign = Kind { uris: vec!["spiffe://other/member/az-b".into()], ..Kind::default() };
     for (client, why) in [
         (pki.raw(&stranger), "it is of another CA"),
@@ -110,11 +111,11 @@ async fn fault_64_a_certificate_of_another_ca_or_cluster_or_one_that_is_over() {
             "it is of another cluster, or of a role that this port does not take",
         ),
     ] {
-        let (principal, told) = crate::raw::meet(&server, Port::Peer, Some(client)).await;
+        let (principal, told) = crate::raw::meet(&server, ListenerPortKind::Peer, Some(client)).await;
         assert!(principal.is_err(), "{why}");
         assert_eq!(told, Err(why.to_owned()));
     }
-    let (principal, told) = crate::raw::meet(&server, Port::Peer, None).await;
+    let (principal, told) = crate::raw::meet(&server, ListenerPortKind::Peer, None).await;
     assert!(principal.is_err());
     assert_eq!(told, Err("none was shown".to_owned()));
 }
@@ -124,15 +125,15 @@ async fn fault_64_a_client_takes_no_other_server_than_the_member_it_means() {
     let (pki, other) = (Pki::new(), Pki::named("another"));
     let b = member(&pki.issue("member/az-b"), "az-b");
     let c = member(&pki.issue("member/az-c"), "az-c");
-    let (_, told) = meet(&c, Port::Peer, Arc::clone(&b), member_a()).await;
+    let (_, told) = meet(&c, ListenerPortKind::Peer, Arc::clone(&b), member_a()).await;
     let why = told.expect_err("another member");
     assert!(why.contains("spiffe://edge/member/az-c answers, not member/az-a"), "{why}");
     let stranger = member(&other.issue("member/az-a"), "az-a");
-    let (_, told) = meet(&stranger, Port::Peer, Arc::clone(&b), member_a()).await;
+    let (_, told) = meet(&stranger, ListenerPortKind::Peer, Arc::clone(&b), member_a()).await;
     assert!(told.expect_err("another CA").contains("it is of another CA"));
     // An operator's certificate serves nothing, whatever purposes it is for.
-    let alice = Arc::new(Credentials::of_person(pki.issue("operator/alice")).unwrap());
-    let (_, told) = meet(&alice, Port::Peer, b, ExpectedPeer::AnyMember).await;
+    let alice = Arc::new(TlsCredentials::of_person(pki.issue("operator/alice")).unwrap());
+    let (_, told) = meet(&alice, ListenerPortKind::Peer, b, ExpectedPeer::AnyMember).await;
     assert!(told.expect_err("an operator").contains("operator/alice answers, not a member"));
 }
 
@@ -156,10 +157,11 @@ async fn a_close_notify_is_no_fin_and_a_fin_is_one() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serve = async {
-            let (mut wire, _) = a.accept(Port::Peer, listener.accept().await.unwrap().0).await.unwrap();
+            let (mut wire, _) =
+                a.accept(ListenerPortKind::Peer, listener.accept().await.unwrap().0).await.unwrap();
             if with_notice {
                 // A shutdown says close_notify, and then closes this direction.
-                let Wire::Tls(tls, _) = &mut wire else { panic!("it is TLS") };
+                let MaybeTlsStream::Tls(tls, _) = &mut wire else { panic!("it is TLS") };
                 let tokio_rustls::TlsStream::Server(tls) = tls.as_mut() else {
                     panic!("it is the server's end")
                 };
@@ -172,7 +174,7 @@ async fn a_close_notify_is_no_fin_and_a_fin_is_one() {
             }
             None
         };
-        let transport = Transport::Mutual(Arc::clone(&b));
+        let transport = ClusterTransport::Mutual(Arc::clone(&b));
         let call = async {
             let mut wire = transport.connect(member_a(), &address, BOUND).await.unwrap();
             let read = wire.read(&mut [0]).await;
@@ -194,8 +196,8 @@ async fn a_port_without_tls_is_named_as_one() {
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
         let _ = stream.read(&mut [0; 1024]).await;
     });
-    let transport = Transport::Mutual(member(&pki.issue("member/az-b"), "az-b"));
+    let transport = ClusterTransport::Mutual(member(&pki.issue("member/az-b"), "az-b"));
     let error = transport.connect(member_a(), &address, BOUND).await.expect_err("no TLS");
-    assert!(matches!(error, ConnectError::Handshake(_)));
+    assert!(matches!(error, TransportConnectError::Handshake(_)));
     assert!(error.to_string().contains("no TLS"), "{error}");
 }

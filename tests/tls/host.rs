@@ -9,7 +9,10 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use vipd_api::proto;
 use vipd_config::Config;
-use vipd_transport::tls::{Credentials, Files, ListError, LoadError, Port, Taken, Transport, kept_lists};
+use vipd_transport::tls::{
+    ClusterTransport, CrlError, CrlFetchOutcome, ListenerPortKind, TlsCredentials, TlsFilePaths,
+    TlsLoadError, kept_lists,
+};
 
 use crate::handshake::{meet, member_a, name};
 use crate::pki::Pki;
@@ -21,14 +24,14 @@ pub const OWN_SERIAL: u64 = 10;
 pub struct Host {
     dir: TempDir,
     pub config: Config,
-    pub credentials: Arc<Credentials>,
+    pub credentials: Arc<TlsCredentials>,
 }
 
 impl Host {
     /// The host's certificate comes from `pki`, and its `tls.crl` revokes nothing.
     pub fn new(pki: &Pki) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let Files { ca, cert, key, .. } = issue_with_serial(pki, "member/az-a", OWN_SERIAL);
+        let TlsFilePaths { ca, cert, key, .. } = issue_with_serial(pki, "member/az-a", OWN_SERIAL);
         let mut config = crate::member::config(dir.path(), "");
         let copy = |file: &std::path::Path| {
             let own = dir.path().join(file.file_name().unwrap());
@@ -44,7 +47,7 @@ impl Host {
     }
 
     /// Replaces one of the TLS files, and reloads them.
-    pub fn put(&self, file: &str, content: &str) -> Result<(), LoadError> {
+    pub fn put(&self, file: &str, content: &str) -> Result<(), TlsLoadError> {
         fs::write(self.dir.path().join(file), content).unwrap();
         self.credentials.reload()
     }
@@ -70,7 +73,7 @@ impl Host {
         kept_lists(&self.config.data_dir).len()
     }
 
-    pub fn restart(&mut self) -> Result<(), LoadError> {
+    pub fn restart(&mut self) -> Result<(), TlsLoadError> {
         self.credentials = start(&self.config)?;
         Ok(())
     }
@@ -80,12 +83,12 @@ impl Host {
     }
 
     /// Fetches whatever `other` announces, as from az-b. Returns why lists were refused.
-    pub fn fetch(&self, other: &Self) -> Vec<ListError> {
+    pub fn fetch(&self, other: &Self) -> Vec<CrlError> {
         std::iter::from_fn(|| self.fetch_page(other)).filter_map(|taken| taken.refused).collect()
     }
 
     /// Returns `None` if nothing is left to fetch.
-    pub fn fetch_page(&self, other: &Self) -> Option<Taken> {
+    pub fn fetch_page(&self, other: &Self) -> Option<CrlFetchOutcome> {
         let member = name("az-b");
         let offer = self.credentials.open_offer(&member, &other.report())?;
         let answer = other.credentials.answer(&self.credentials.next_request(&member, &offer).unwrap());
@@ -97,19 +100,19 @@ impl Host {
         self.credentials.unverified_issuer(&name("az-b"), &other.report())
     }
 
-    pub async fn admits(&self, person: &Arc<Credentials>) -> bool {
-        meet(&self.credentials, Port::Operators, Arc::clone(person), member_a()).await.1.is_ok()
+    pub async fn admits(&self, person: &Arc<TlsCredentials>) -> bool {
+        meet(&self.credentials, ListenerPortKind::Operators, Arc::clone(person), member_a()).await.1.is_ok()
     }
 }
 
-fn start(config: &Config) -> Result<Arc<Credentials>, LoadError> {
-    Ok(Arc::clone(Transport::of_member(config)?.credentials().unwrap()))
+fn start(config: &Config) -> Result<Arc<TlsCredentials>, TlsLoadError> {
+    Ok(Arc::clone(ClusterTransport::of_member(config)?.credentials().unwrap()))
 }
 
 /// An operator of `pki`, who trusts the members of `members` too.
-pub fn operator(pki: &Pki, serial: u64, members: &Pki) -> Arc<Credentials> {
+pub fn operator(pki: &Pki, serial: u64, members: &Pki) -> Arc<TlsCredentials> {
     let files = issue_with_serial(pki, "operator/alice", serial);
     let ca = pki.path("both.pem");
     fs::write(&ca, pki.certificate() + &members.certificate()).unwrap();
-    Arc::new(Credentials::of_person(Files { ca, ..files }).unwrap())
+    Arc::new(TlsCredentials::of_person(TlsFilePaths { ca, ..files }).unwrap())
 }

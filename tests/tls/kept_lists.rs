@@ -5,7 +5,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use vipd_transport::tls::Files;
+use vipd_transport::tls::TlsFilePaths;
 
 use crate::host::{Host, OWN_SERIAL, operator};
 use crate::pki::Pki;
@@ -86,8 +86,8 @@ async fn the_check_of_the_next_start_uses_the_lists_in_memory() {
     let host = host_with_history(&pki);
     fs::remove_file(host.history()).unwrap();
     assert!(!host.admits(&operator(&pki, 21, &pki)).await);
-    let check = |files: Files| host.credentials.check_start(files, &host.config);
-    assert_eq!(check(Files::of(&host.config.tls).unwrap()).unwrap(), host.credentials.validity());
+    let check = |files: TlsFilePaths| host.credentials.check_start(files, &host.config);
+    assert_eq!(check(TlsFilePaths::of(&host.config.tls).unwrap()).unwrap(), host.credentials.validity());
     let error = check(issue_with_serial(&pki, "member/az-a", 21)).unwrap_err();
     assert!(error.to_string().ends_with("it is revoked"), "{error}");
 }

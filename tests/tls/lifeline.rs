@@ -14,11 +14,11 @@ use vipd_api::proto::{Envelope, HelloRequest, LifelineGreeting};
 use vipd_config::Config;
 use vipd_engine::decide::{Event, Gate};
 use vipd_node::rpc::listen::serve_peers_until;
-use vipd_raft::lifeline::{End, Held, PREFACE, grasp};
-use vipd_raft::store::Store;
-use vipd_raft::{Consensus, GrpcDialer, Lifelines, Renewal, Starting};
-use vipd_transport::conn::caller::Age;
-use vipd_transport::tls::{Credentials, ExpectedPeer, Port, Transport, Wire};
+use vipd_raft::lifeline::{LifelineEnd, OpenLifeline, PREFACE, establish};
+use vipd_raft::store::RaftStore;
+use vipd_raft::{ConnectionRenewalAges, Consensus, GrpcDialer, LifelineAcceptor, StartingConsensus};
+use vipd_transport::conn::caller::ConnectionAgeLimits;
+use vipd_transport::tls::{ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials};
 
 use crate::handshake::{member, member_a, name};
 use crate::pki::Pki;
@@ -37,8 +37,8 @@ enum Ending {
     Word,
 }
 
-async fn say_notice(wire: &mut Wire) {
-    let Wire::Tls(tls, _) = wire else { panic!("it is TLS") };
+async fn say_notice(wire: &mut MaybeTlsStream) {
+    let MaybeTlsStream::Tls(tls, _) = wire else { panic!("it is TLS") };
     let tokio_rustls::TlsStream::Server(tls) = tls.as_mut() else { panic!("it is the server's end") };
     let (tcp, session) = tls.get_mut();
     session.send_close_notify();
@@ -47,14 +47,15 @@ async fn say_notice(wire: &mut Wire) {
     tcp.write_all(&notice).await.unwrap();
 }
 
-async fn ended_by(ending: Ending) -> End {
+async fn ended_by(ending: Ending) -> LifelineEnd {
     let pki = Pki::new();
     let (a, b) = (member(&pki.issue("member/az-a"), "az-a"), member(&pki.issue("member/az-b"), "az-b"));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (held_tx, held) = tokio::sync::oneshot::channel::<()>();
     let leader = async {
-        let (mut wire, _) = a.accept(Port::Peer, listener.accept().await.unwrap().0).await.unwrap();
+        let (mut wire, _) =
+            a.accept(ListenerPortKind::Peer, listener.accept().await.unwrap().0).await.unwrap();
         let mut words = vec![0; PREFACE.len() + 2 + 8];
         wire.read_exact(&mut words).await.unwrap();
         assert!(words.starts_with(&PREFACE) && words.ends_with(b"greeting"), "{words:?}");
@@ -74,8 +75,8 @@ async fn ended_by(ending: Ending) -> End {
         }
     };
     let follower = async {
-        let wire = Transport::Mutual(b).connect(member_a(), &address, BOUND).await.unwrap();
-        let line = grasp(wire, b"greeting".to_vec()).await.unwrap();
+        let wire = ClusterTransport::Mutual(b).connect(member_a(), &address, BOUND).await.unwrap();
+        let line = establish(wire, b"greeting".to_vec()).await.unwrap();
         held_tx.send(()).unwrap();
         line.await
     };
@@ -85,9 +86,9 @@ async fn ended_by(ending: Ending) -> End {
 #[tokio::test]
 async fn over_tls_only_a_bare_fin_is_an_end() {
     for ending in [Ending::NoticeThenFin, Ending::Reset, Ending::Word] {
-        assert_eq!(ended_by(ending).await, End::Broken, "{ending:?}");
+        assert_eq!(ended_by(ending).await, LifelineEnd::Broken, "{ending:?}");
     }
-    assert_eq!(ended_by(Ending::Fin).await, End::Fin);
+    assert_eq!(ended_by(Ending::Fin).await, LifelineEnd::Fin);
 }
 
 fn config(dir: &std::path::Path, me: &str, peers: &[SocketAddr]) -> Config {
@@ -108,15 +109,17 @@ fn config(dir: &std::path::Path, me: &str, peers: &[SocketAddr]) -> Config {
 pub struct Running {
     pub group: Consensus,
     events: mpsc::Receiver<Event>,
-    pub mine: Arc<Credentials>,
-    pub lifelines: Lifelines,
+    pub mine: Arc<TlsCredentials>,
+    pub lifelines: LifelineAcceptor,
 }
 
 /// In place of an hour: the leader's side ends what carries calls at this age.
-const AGE: Age = Age { max: Duration::from_millis(600), grace: Duration::from_millis(600) };
+const AGE: ConnectionAgeLimits =
+    ConnectionAgeLimits { max: Duration::from_millis(600), grace: Duration::from_millis(600) };
 
 /// The members' own lifelines are as old as they usually get: longer than this test.
-const RENEWAL: Renewal = Renewal { calls: Duration::from_millis(300), ..Renewal::USUAL };
+const RENEWAL: ConnectionRenewalAges =
+    ConnectionRenewalAges { grpc: Duration::from_millis(300), ..ConnectionRenewalAges::DEFAULT };
 
 pub async fn run(
     pki: &Pki,
@@ -126,17 +129,17 @@ pub async fn run(
     peers: &[SocketAddr],
 ) -> Running {
     let files = pki.issue(&format!("member/{me}"));
-    let mine = Arc::new(Credentials::of_member(files, &name("edge"), &name(me)).unwrap());
-    let transport = Transport::Mutual(Arc::clone(&mine));
+    let mine = Arc::new(TlsCredentials::of_member(files, &name("edge"), &name(me)).unwrap());
+    let transport = ClusterTransport::Mutual(Arc::clone(&mine));
     let config = config(dir, me, peers);
     let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
-    let store = Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
+    let store = RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (tx, events) = mpsc::channel(65_536);
     let dial = Arc::new(GrpcDialer::new(transport.clone()));
-    let starting = Starting::renewing(&config, store, dial, gate, tx, RENEWAL).unwrap();
-    serve_peers_until(listener, &transport, starting.service(), starting.lifelines(), AGE);
-    let lifelines = starting.lifelines();
+    let starting = StartingConsensus::with_renewal(&config, store, dial, gate, tx, RENEWAL).unwrap();
+    serve_peers_until(listener, &transport, starting.service(), starting.lifeline_acceptor(), AGE);
+    let lifelines = starting.lifeline_acceptor();
     Running { group: starting.start().await.unwrap(), events, mine, lifelines }
 }
 
@@ -150,7 +153,12 @@ async fn pair(pki: &Pki, dir: &std::path::Path) -> (Running, Running, SocketAddr
 }
 
 /// A lifeline of the follower's, held by this test, and the group's id.
-async fn second_lifeline(leader: &Running, follower: &Running, address: SocketAddr, group: Vec<u8>) -> Held {
+async fn second_lifeline(
+    leader: &Running,
+    follower: &Running,
+    address: SocketAddr,
+    group: Vec<u8>,
+) -> OpenLifeline {
     let wire = follower.mine.connect(ExpectedPeer::AnyMember, &address.to_string()).await.unwrap();
     let envelope = Envelope {
         cluster: "edge".into(),
@@ -160,7 +168,7 @@ async fn second_lifeline(leader: &Running, follower: &Running, address: SocketAd
         ..Default::default()
     };
     let greeting = LifelineGreeting { envelope: Some(envelope), term: leader.group.view().term.0 };
-    grasp(wire, greeting.encode_to_vec()).await.expect("it is held")
+    establish(wire, greeting.encode_to_vec()).await.expect("it is held")
 }
 
 #[tokio::test]
@@ -194,7 +202,7 @@ async fn a_lifeline_outlives_the_age_that_ends_the_connections_beside_it() {
         done = tokio::time::timeout(BOUND, others_end) => done.expect("four others have ended"),
     }
     // The member's own as well, all that time, and the heartbeats went from one connection to the next.
-    assert_eq!((leader.group.lifelines(), follower.group.lifelines()), (2, 1));
+    assert_eq!((leader.group.lifeline_count(), follower.group.lifeline_count()), (2, 1));
     assert_eq!((leader.group.view().term, follower.group.view().term), (term, term));
     let ended = std::iter::from_fn(|| follower.events.try_recv().ok());
     assert!(!ended.into_iter().any(|event| matches!(event, Event::LeaderDied { .. })));
@@ -212,14 +220,14 @@ async fn fault_65_nobody_holds_a_lifeline_in_anothers_name() {
     let group = answer.into_inner().group;
     let greets = async |who: &str, from: u64| {
         let files = pki.issue(&format!("member/{who}"));
-        let credentials = Credentials::of_member(files, &name("edge"), &name(who)).unwrap();
+        let credentials = TlsCredentials::of_member(files, &name("edge"), &name(who)).unwrap();
         let wire = credentials.connect(ExpectedPeer::AnyMember, &address.to_string()).await.unwrap();
         let envelope =
             Envelope { cluster: "edge".into(), group: group.clone(), from, to: me, ..Default::default() };
         let greeting = LifelineGreeting { envelope: Some(envelope), term: leader.group.view().term.0 };
-        tokio::time::timeout(BOUND, grasp(wire, greeting.encode_to_vec())).await.expect("an answer")
+        tokio::time::timeout(BOUND, establish(wire, greeting.encode_to_vec())).await.expect("an answer")
     };
-    let held = leader.group.lifelines();
+    let held = leader.group.lifeline_count();
     let forged = [
         // A member of the CA's that is in no list: as the follower, and as itself.
         ("az-z".to_owned(), it),
@@ -230,9 +238,9 @@ async fn fault_65_nobody_holds_a_lifeline_in_anothers_name() {
     ];
     for (who, from) in forged {
         assert!(greets(&who, from).await.is_err(), "{who} holds a lifeline as {from:016x}");
-        assert_eq!(leader.group.lifelines(), held, "{who} as {from:016x}");
+        assert_eq!(leader.group.lifeline_count(), held, "{who} as {from:016x}");
     }
     // The same words by whose they are.
     let _line = greets(&name_of(&follower), it).await.expect("it is held");
-    assert_eq!(leader.group.lifelines(), held + 1);
+    assert_eq!(leader.group.lifeline_count(), held + 1);
 }

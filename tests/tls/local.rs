@@ -4,8 +4,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use tokio::process::Command;
-use vipd_node::rpc::listen::{operators_socket, routes};
-use vipd_transport::conn::socket::SocketAuthenticator;
+use vipd_node::rpc::listen::{admin_routes, open_admin_socket};
+use vipd_transport::conn::socket::UnixSocketAuthenticator;
 
 use crate::member::{config, handler};
 
@@ -37,7 +37,7 @@ async fn served(group: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     let (handler, kept) = handler();
     // For the whole test.
     std::mem::forget(kept);
-    operators_socket(&config, routes(handler).await.unwrap()).unwrap();
+    open_admin_socket(&config, admin_routes(handler).await.unwrap()).unwrap();
     assert_eq!(std::fs::metadata(&socket).unwrap().mode() & 0o7777, 0o660);
     (dir, socket)
 }
@@ -82,8 +82,8 @@ async fn a_group_that_is_not_there_is_named() {
     let socket = dir.path().join("admin.sock");
     let file = format!("[admin]\nsocket = \"{}\"\ngroup = \"no-such-group\"\n", socket.display());
     let (handler, _kept) = handler();
-    let error =
-        operators_socket(&config(dir.path(), &file), routes(handler).await.unwrap()).expect_err("no group");
+    let error = open_admin_socket(&config(dir.path(), &file), admin_routes(handler).await.unwrap())
+        .expect_err("no group");
     assert!(error.to_string().contains("no group no-such-group; make it (groupadd"), "{error}");
     assert!(!socket.exists());
 }
@@ -92,7 +92,7 @@ async fn a_group_that_is_not_there_is_named() {
 async fn only_a_socket_makes_way_for_the_socket() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("admin.sock");
-    let doorman = SocketAuthenticator::new(None).unwrap();
+    let doorman = UnixSocketAuthenticator::new(None).unwrap();
     // As an earlier daemon leaves it behind.
     drop(doorman.listen(&path, None).unwrap());
     assert!(path.exists());
@@ -134,7 +134,7 @@ fn until_it_is_given_away_the_socket_is_its_makers_alone() {
 #[ignore = "run by until_it_is_given_away_the_socket_is_its_makers_alone"]
 async fn is_not_given_away() {
     let socket = std::env::var_os("VIPD_TEST_SOCKET").unwrap();
-    let doorman = SocketAuthenticator::new(Some("daemon")).unwrap();
+    let doorman = UnixSocketAuthenticator::new(Some("daemon")).unwrap();
     let error = doorman.listen(Path::new(&socket), Some("daemon")).expect_err("not in the group");
     assert!(error.to_string().contains("cannot be given to the group daemon"), "{error}");
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use rcgen::ExtendedKeyUsagePurpose;
 use vipd_model::Name;
-use vipd_transport::tls::{Credentials, Files, Identity, LoadError, Role};
+use vipd_transport::tls::{AccessRole, CertificateIdentity, TlsCredentials, TlsFilePaths, TlsLoadError};
 
 use crate::pki::{Kind, Pki, chmod, expired};
 
@@ -12,13 +12,13 @@ fn name(text: &str) -> Name {
     text.parse().unwrap()
 }
 
-fn load(files: &Files) -> Result<Credentials, LoadError> {
-    Credentials::of_member(files.clone(), &name("edge"), &name("az-a"))
+fn load(files: &TlsFilePaths) -> Result<TlsCredentials, TlsLoadError> {
+    TlsCredentials::of_member(files.clone(), &name("edge"), &name("az-a"))
 }
 
 /// Refused with these words, and a next step.
 #[track_caller]
-fn refused(files: &Files, words: &[&str]) {
+fn refused(files: &TlsFilePaths, words: &[&str]) {
     let error = load(files).expect_err("is refused");
     for word in words {
         assert!(error.to_string().contains(word), "no {word:?} in: {error}");
@@ -28,8 +28,11 @@ fn refused(files: &Files, words: &[&str]) {
 
 #[test]
 fn an_identity_is_one_uri_of_three_parts() {
-    let good: Identity = "spiffe://edge/member/az-a".parse().unwrap();
-    assert_eq!(good, Identity { cluster: name("edge"), role: Role::Member, name: name("az-a") });
+    let good: CertificateIdentity = "spiffe://edge/member/az-a".parse().unwrap();
+    assert_eq!(
+        good,
+        CertificateIdentity { cluster: name("edge"), role: AccessRole::Member, name: name("az-a") }
+    );
     assert_eq!(good.to_string(), "spiffe://edge/member/az-a");
     for bad in [
         "",
@@ -50,7 +53,7 @@ fn an_identity_is_one_uri_of_three_parts() {
         " spiffe://edge/member/az-a",
         "spiffe://edge/member/az-a\n",
     ] {
-        assert!(bad.parse::<Identity>().is_err(), "{bad:?}");
+        assert!(bad.parse::<CertificateIdentity>().is_err(), "{bad:?}");
     }
 }
 
@@ -74,8 +77,8 @@ fn a_pair_that_fits_is_taken() {
 fn fault_63_a_key_that_does_not_fit_or_others_can_read() {
     let pki = Pki::new();
     let (mine, other) = (pki.issue("member/az-a"), pki.issue("member/az-b"));
-    refused(&Files { key: mine.cert.clone(), ..mine.clone() }, &["has a certificate, and no key"]);
-    refused(&Files { key: other.key.clone(), ..mine.clone() }, &["is not the key of the certificate"]);
+    refused(&TlsFilePaths { key: mine.cert.clone(), ..mine.clone() }, &["has a certificate, and no key"]);
+    refused(&TlsFilePaths { key: other.key.clone(), ..mine.clone() }, &["is not the key of the certificate"]);
     chmod(&mine.key, 0o644);
     refused(&mine, &["mode 0644", "everybody on this host can read it"]);
     chmod(&mine.key, 0o600);
@@ -88,8 +91,8 @@ fn fault_63_a_key_that_does_not_fit_or_others_can_read() {
         refused(&mine, &[field, "over 1 MiB"]);
         fs::write(path, before).unwrap();
     }
-    refused(&Files { ca: pki.path("none.pem"), ..mine.clone() }, &["tls.ca", "cannot be read"]);
-    refused(&Files { ca: mine.key.clone(), ..mine }, &["tls.ca", "no certificate in PEM"]);
+    refused(&TlsFilePaths { ca: pki.path("none.pem"), ..mine.clone() }, &["tls.ca", "cannot be read"]);
+    refused(&TlsFilePaths { ca: mine.key.clone(), ..mine }, &["tls.ca", "no certificate in PEM"]);
 }
 
 #[test]
@@ -114,7 +117,7 @@ fn fault_63_an_expired_certificate_and_one_of_somebody_else() {
     refused(&pki.issue_as("client", "member/az-a", &client_only), &["for another purpose"]);
     let mine = pki.issue("member/az-a");
     for (other, word) in [(Pki::named("another"), "it is of another CA"), (Pki::new(), "of the same name")] {
-        let files = Files { ca: other.path("ca.pem"), ..mine.clone() };
+        let files = TlsFilePaths { ca: other.path("ca.pem"), ..mine.clone() };
         refused(&files, &["was not issued by the CA", files.ca.to_str().unwrap(), word]);
     }
 }
@@ -128,12 +131,12 @@ fn a_reload_takes_a_pair_that_fits_and_keeps_the_old_one_otherwise() {
     let longer = pki.issue_as("longer", "member/az-a", &Kind { days: (-1, 200), ..Kind::default() });
     // Half of it: the certificate is the new one, the key still the old one.
     fs::copy(&longer.cert, &files.cert).unwrap();
-    assert!(matches!(credentials.reload(), Err(LoadError::Mismatch { .. })));
+    assert!(matches!(credentials.reload(), Err(TlsLoadError::Mismatch { .. })));
     assert_eq!(credentials.validity(), before);
     fs::copy(&longer.key, &files.key).unwrap();
     credentials.reload().unwrap();
     assert_eq!((credentials.validity().1.0 - before.1.0) / 86_400_000, 110);
     fs::copy(pki.issue("member/az-b").cert, &files.cert).unwrap();
-    assert!(matches!(credentials.reload(), Err(LoadError::Other { .. } | LoadError::Mismatch { .. })));
+    assert!(matches!(credentials.reload(), Err(TlsLoadError::Other { .. } | TlsLoadError::Mismatch { .. })));
     assert_eq!(credentials.identity().to_string(), "spiffe://edge/member/az-a");
 }

@@ -6,14 +6,14 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use vipd_config::Config;
 use vipd_engine::decide::{Event, Gate};
-use vipd_model::{GroupId, Incarnation, Name};
-use vipd_node::rpc::admin_handler::{AdminHandler, Query};
+use vipd_model::{ClusterId, Incarnation, Name};
+use vipd_node::rpc::admin_handler::{AdminHandler, DriverQuery};
 use vipd_node::rpc::listen::serve_peers;
-use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Consensus, GrpcDialer, Starting};
-use vipd_transport::tls::Transport;
+use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::{Consensus, GrpcDialer, StartingConsensus};
+use vipd_transport::tls::ClusterTransport;
 
-pub const GROUP: GroupId = GroupId(7);
+pub const GROUP: ClusterId = ClusterId(7);
 
 pub fn name(text: &str) -> Name {
     text.parse().unwrap()
@@ -21,7 +21,7 @@ pub fn name(text: &str) -> Name {
 
 /// az-a of a group of three, before it runs.
 pub struct Member {
-    pub starting: Starting<Store>,
+    pub starting: StartingConsensus<RaftStore>,
     me: Incarnation,
     dir: tempfile::TempDir,
     events: mpsc::Receiver<Event>,
@@ -60,7 +60,7 @@ pub fn config(dir: &std::path::Path, more: &str) -> Config {
 }
 
 /// It knows its group where there is one.
-pub async fn new(group: Option<GroupId>) -> Member {
+pub async fn new(group: Option<ClusterId>) -> Member {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path(), "");
     by(&config, dir, group).await
@@ -74,23 +74,29 @@ pub async fn alone() -> Member {
     by(&config, dir, None).await
 }
 
-async fn by(config: &Config, dir: tempfile::TempDir, group: Option<GroupId>) -> Member {
+async fn by(config: &Config, dir: tempfile::TempDir, group: Option<ClusterId>) -> Member {
     let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
-    let store = Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
+    let store = RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();
     if let Some(group) = group {
         store.set_group(group).await.unwrap();
     }
     let me = store.incarnation();
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (tx, events) = mpsc::channel(1024);
-    let starting =
-        Starting::new(config, store, Arc::new(GrpcDialer::new(Transport::Insecure)), gate, tx).unwrap();
+    let starting = StartingConsensus::new(
+        config,
+        store,
+        Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
+        gate,
+        tx,
+    )
+    .unwrap();
     Member { starting, me, dir, events }
 }
 
 impl Member {
-    pub fn serve(&self, listener: TcpListener, transport: &Transport) {
-        serve_peers(listener, transport, self.starting.service(), self.starting.lifelines());
+    pub fn serve(&self, listener: TcpListener, transport: &ClusterTransport) {
+        serve_peers(listener, transport, self.starting.service(), self.starting.lifeline_acceptor());
     }
 
     /// Runs its Raft.
@@ -108,7 +114,7 @@ pub struct Running {
 }
 
 /// It answers every question by saying that it belongs to no group.
-pub fn handler() -> (AdminHandler, (mpsc::Receiver<Query>, watch::Sender<Option<Consensus>>)) {
+pub fn handler() -> (AdminHandler, (mpsc::Receiver<DriverQuery>, watch::Sender<Option<Consensus>>)) {
     let (queries, asked) = mpsc::channel(8);
     let (group, known) = watch::channel(None);
     (AdminHandler::new(queries, known), (asked, group))

@@ -14,9 +14,11 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-use vipd_node::rpc::listen::{routes, serve_operators};
-use vipd_raft::lifeline::{End, PREFACE, grasp};
-use vipd_transport::tls::{Credentials, ExpectedPeer, Files, Port, Transport, Wire};
+use vipd_node::rpc::listen::{admin_routes, serve_operators};
+use vipd_raft::lifeline::{LifelineEnd, PREFACE, establish};
+use vipd_transport::tls::{
+    ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials, TlsFilePaths,
+};
 
 use crate::age::{ask, channel, greet};
 use crate::handshake::member;
@@ -28,7 +30,7 @@ const BOUND: Duration = Duration::from_secs(20);
 /// Both ports of az-a, with the usual maximum age of an hour.
 struct Ports {
     pki: Pki,
-    credentials: Arc<Credentials>,
+    credentials: Arc<TlsCredentials>,
     peer: SocketAddr,
     operators: SocketAddr,
     _running: Box<dyn std::any::Any>,
@@ -38,21 +40,21 @@ impl Ports {
     async fn open(pki: Pki) -> Self {
         pki.revoke(&[], 30);
         let credentials = member(&with_crl(&pki, pki.issue("member/az-a")), "az-a");
-        let transport = Transport::Mutual(Arc::clone(&credentials));
+        let transport = ClusterTransport::Mutual(Arc::clone(&credentials));
         let (peer_port, peer) = listener().await;
         let (operators_port, operators) = listener().await;
         let node = crate::member::new(None).await;
         node.serve(peer_port, &transport);
         let (handler, queues) = crate::member::handler();
-        serve_operators(operators_port, &transport, routes(handler).await.unwrap());
+        serve_operators(operators_port, &transport, admin_routes(handler).await.unwrap());
         Self { pki, credentials, peer, operators, _running: Box::new((node, queues)) }
     }
 
-    fn person(&self, files: Files) -> Client {
-        Client::new(Arc::new(Credentials::of_person(files).unwrap()), self.operators)
+    fn person(&self, files: TlsFilePaths) -> Client {
+        Client::new(Arc::new(TlsCredentials::of_person(files).unwrap()), self.operators)
     }
 
-    fn member(&self, files: &Files, name: &str) -> Client {
+    fn member(&self, files: &TlsFilePaths, name: &str) -> Client {
         Client::new(member(files, name), self.peer)
     }
 
@@ -68,7 +70,7 @@ struct Client {
 }
 
 impl Client {
-    fn new(credentials: Arc<Credentials>, address: SocketAddr) -> Self {
+    fn new(credentials: Arc<TlsCredentials>, address: SocketAddr) -> Self {
         let (channel, handshakes) = channel(credentials, address);
         Self { channel, handshakes }
     }
@@ -85,9 +87,10 @@ async fn listener() -> (TcpListener, SocketAddr) {
 }
 
 /// Returns the server's and the client's end of a connection to the peer port.
-async fn connection(server: &Credentials, client: &Credentials) -> (Wire, Wire) {
+async fn connection(server: &TlsCredentials, client: &TlsCredentials) -> (MaybeTlsStream, MaybeTlsStream) {
     let (listener, address) = listener().await;
-    let accept = async { server.accept(Port::Peer, listener.accept().await.unwrap().0).await.unwrap().0 };
+    let accept =
+        async { server.accept(ListenerPortKind::Peer, listener.accept().await.unwrap().0).await.unwrap().0 };
     let connect = async { client.connect(ExpectedPeer::AnyMember, &address.to_string()).await.unwrap() };
     tokio::join!(accept, connect)
 }
@@ -152,7 +155,7 @@ async fn an_expiry_ends_an_operators_connection_but_not_a_members() {
     let short = Kind { ends_in_s: Some(4), ..Kind::default() };
     let b = ports.member(&ports.pki.issue_as("az-b", "member/az-b", &short), "az-b");
     let operator =
-        Arc::new(Credentials::of_person(ports.pki.issue_as("alice", "operator/alice", &short)).unwrap());
+        Arc::new(TlsCredentials::of_person(ports.pki.issue_as("alice", "operator/alice", &short)).unwrap());
     let (_, until) = operator.validity();
     let alice = Client::new(operator, ports.operators);
     greet(&b.channel, "az-b").await.unwrap();
@@ -195,8 +198,8 @@ async fn a_revoked_leader_does_not_count_as_exited() {
         of_leader.read_exact(&mut [0; PREFACE.len() + 2]).await.unwrap();
         of_leader.write_all(&[6]).await.unwrap();
     };
-    let (line, ()) = tokio::join!(grasp(of_follower, Vec::new()), confirm);
+    let (line, ()) = tokio::join!(establish(of_follower, Vec::new()), confirm);
     pki.revoke(&[21], 30);
     follower.reload().unwrap();
-    assert_eq!(timeout(BOUND, line.unwrap()).await.unwrap(), End::Broken);
+    assert_eq!(timeout(BOUND, line.unwrap()).await.unwrap(), LifelineEnd::Broken);
 }

@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use vipd_api::proto::{self, RevocationList};
 use vipd_testkit::random::Random;
-use vipd_transport::tls::{KEPT_WARNING_MIB, ListError, kept_lists};
+use vipd_transport::tls::{CrlError, KEPT_WARNING_MIB, kept_lists};
 
 use crate::handshake::name;
 use crate::host::{Host, OWN_SERIAL, operator};
@@ -27,7 +27,7 @@ fn der(list: &str) -> Vec<u8> {
 
 impl Host {
     /// Another member sends these lists, under a digest that it has not used before.
-    fn take_all(&self, page: Vec<Vec<u8>>) -> Option<ListError> {
+    fn take_all(&self, page: Vec<Vec<u8>>) -> Option<CrlError> {
         static SENT: AtomicUsize = AtomicUsize::new(0);
         let revocation_digest = SENT.fetch_add(1, Ordering::Relaxed).to_string();
         let report = proto::Member { revocation_digest, ..proto::Member::default() };
@@ -36,7 +36,7 @@ impl Host {
         self.credentials.take_lists(&name("az-c"), &offer, answer).refused
     }
 
-    fn take(&self, der: Vec<u8>) -> Option<ListError> {
+    fn take(&self, der: Vec<u8>) -> Option<CrlError> {
         self.take_all(vec![der])
     }
 }
@@ -148,16 +148,16 @@ async fn a_forged_damaged_or_oversized_list_changes_nothing() {
     let real = der(&pki.list(10, &[ALICE], None));
     for forger in [Pki::new(), Pki::named("another CA")] {
         let refused = host.take(der(&forger.list(10, &[ALICE], None)));
-        assert_matches!(refused, Some(ListError::Unverified(_)));
+        assert_matches!(refused, Some(CrlError::Unverified(_)));
     }
     let oversized = der(&pki.list(10, &Vec::from_iter(ALICE..60_000), None));
-    assert_eq!(host.take(oversized), Some(ListError::TooLong));
-    assert_matches!(host.take([&real[..], b"x"].concat()), Some(ListError::Unusable(_)));
+    assert_eq!(host.take(oversized), Some(CrlError::TooLong));
+    assert_matches!(host.take([&real[..], b"x"].concat()), Some(CrlError::Unusable(_)));
     for at in 1..real.len() {
         let mut flipped = real.clone();
         flipped[at] ^= 1;
         assert!(host.take(flipped).is_some(), "byte {at} is flipped");
-        assert_eq!(host.take(real[..at].to_vec()), Some(ListError::Garbled));
+        assert_eq!(host.take(real[..at].to_vec()), Some(CrlError::Garbled));
     }
     assert_eq!(host.report(), before);
     let alice = operator(&pki, ALICE, &pki);

@@ -11,7 +11,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 use time::{Duration, OffsetDateTime};
-use vipd_transport::tls::Files;
+use vipd_transport::tls::TlsFilePaths;
 
 /// A CA with a folder of its own.
 pub struct Pki {
@@ -101,12 +101,12 @@ impl Pki {
     }
 
     /// `spiffe://edge/ROLE/NAME`, as good as it can be.
-    pub fn issue(&self, who: &str) -> Files {
+    pub fn issue(&self, who: &str) -> TlsFilePaths {
         self.issue_as(who, who, &Kind::default())
     }
 
     /// Into files of that name.
-    pub fn issue_as(&self, file: &str, who: &str, kind: &Kind) -> Files {
+    pub fn issue_as(&self, file: &str, who: &str, kind: &Kind) -> TlsFilePaths {
         let mut params = CertificateParams::default();
         let uris =
             if kind.uris.is_empty() { vec![format!("spiffe://edge/{who}")] } else { kind.uris.clone() };
@@ -120,7 +120,7 @@ impl Pki {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let stem = file.replace('/', "-");
-        let files = Files {
+        let files = TlsFilePaths {
             ca: self.path("ca.pem"),
             cert: self.path(&format!("{stem}.pem")),
             key: self.path(&format!("{stem}.key")),

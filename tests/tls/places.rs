@@ -9,8 +9,8 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 use vipd_api::proto::StatusRequest;
 use vipd_api::proto::admin_client::AdminClient;
-use vipd_node::rpc::listen::{routes, serve_operators};
-use vipd_transport::tls::{Credentials, ExpectedPeer, Transport};
+use vipd_node::rpc::listen::{admin_routes, serve_operators};
+use vipd_transport::tls::{ClusterTransport, ExpectedPeer, TlsCredentials};
 
 use crate::member::{handler, name};
 use crate::pki::Pki;
@@ -22,7 +22,7 @@ const PLACES: usize = 16;
 const KEPT: usize = 8;
 
 /// One connection, by which the desk was reached; `None` where there is no place.
-async fn asks(mine: &Arc<Credentials>, address: &str) -> Option<Channel> {
+async fn asks(mine: &Arc<TlsCredentials>, address: &str) -> Option<Channel> {
     let (mine, address) = (Arc::clone(mine), address.to_owned());
     let connect = tower::service_fn(move |_| {
         let (mine, address) = (Arc::clone(&mine), address.clone());
@@ -45,14 +45,18 @@ async fn asks(mine: &Arc<Credentials>, address: &str) -> Option<Channel> {
 #[tokio::test]
 async fn a_viewer_takes_no_operators_place() {
     let pki = Pki::new();
-    let mine = Credentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap();
+    let mine = TlsCredentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (handler, _kept) = handler();
-    serve_operators(listener, &Transport::Mutual(Arc::new(mine)), routes(handler).await.unwrap());
+    serve_operators(
+        listener,
+        &ClusterTransport::Mutual(Arc::new(mine)),
+        admin_routes(handler).await.unwrap(),
+    );
 
-    let viewer = Arc::new(Credentials::of_person(pki.issue("viewer/eve")).unwrap());
-    let operator = Arc::new(Credentials::of_person(pki.issue("operator/alice")).unwrap());
+    let viewer = Arc::new(TlsCredentials::of_person(pki.issue("viewer/eve")).unwrap());
+    let operator = Arc::new(TlsCredentials::of_person(pki.issue("operator/alice")).unwrap());
     let mut held = Vec::new();
     while let Some(channel) = asks(&viewer, &address).await {
         held.push(channel);

@@ -13,9 +13,9 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::{FormRequest, HelloRequest, JoinRequest, OrderRequest};
-use vipd_engine::decide::Role;
-use vipd_raft::{Answer, Delegated, Verb, Who};
-use vipd_transport::tls::{Principal, Transport};
+use vipd_engine::decide::RaftRole;
+use vipd_raft::{DelegatedCommand, DelegatedRequest, DelegatedResponse, OperatorIdentity};
+use vipd_transport::tls::{CallerPrincipal, ClusterTransport};
 
 use crate::member::{self, handler};
 use crate::roles::{Scene, channel};
@@ -95,8 +95,14 @@ async fn fault_66_a_refusal_is_short_whatever_was_sent() {
     // In the answer to what a member passes on.
     let (handler, _kept) = handler();
     let order = OrderRequest { order: 1, member: huge(message), ..OrderRequest::default() };
-    let passed = Delegated { verb: Verb::Order(order), by: Principal::Unproven, who: Who::default() };
-    let Answer::Failure(failure) = handler.answer(passed).await else { panic!("refused") };
+    let passed = DelegatedRequest {
+        command: DelegatedCommand::Order(order),
+        sender: CallerPrincipal::Unproven,
+        operator: OperatorIdentity::default(),
+    };
+    let DelegatedResponse::Failure(failure) = handler.answer_delegated(passed).await else {
+        panic!("refused")
+    };
     assert!(failure.cause.starts_with("no member is named that: \"\n\n\n"), "{}", failure.cause);
     assert!(failure.cause.chars().count() <= WORDS + 200, "{} characters", failure.cause.chars().count());
 }
@@ -107,7 +113,7 @@ async fn fault_66_a_huge_newcomer_is_told_briefly_that_it_is_none() {
     let member = member::alone().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    member.serve(listener, &Transport::Insecure);
+    member.serve(listener, &ClusterTransport::Insecure);
     let running = member.start().await;
     let mut client = PeerClient::connect(format!("http://{address}")).await.unwrap();
     let group = client.hello(hello("edge", "az-a")).await.unwrap().into_inner().group;
@@ -119,7 +125,7 @@ async fn fault_66_a_huge_newcomer_is_told_briefly_that_it_is_none() {
         ..Default::default()
     };
     let leads = async {
-        while running.group.view().role != Role::Leader {
+        while running.group.view().role != RaftRole::Leader {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -178,10 +184,11 @@ async fn fault_65_a_forged_name_makes_no_line_of_the_log() {
     b.hello(hello("edge", forged)).await.expect_err("no name");
     b.hello(hello(forged, "az-b")).await.expect_err("no cluster");
     let (handler, _kept) = handler();
-    let verb = Verb::Order(OrderRequest { order: 1, member: "az-b".into(), ..OrderRequest::default() });
-    let by = Principal::Proven("spiffe://edge/member/az-b".parse().unwrap());
-    let who = Who { name: forged.into(), role: "viewer".into() };
-    handler.answer(Delegated { verb, by, who }).await;
+    let verb =
+        DelegatedCommand::Order(OrderRequest { order: 1, member: "az-b".into(), ..OrderRequest::default() });
+    let by = CallerPrincipal::Proven("spiffe://edge/member/az-b".parse().unwrap());
+    let who = OperatorIdentity { name: forged.into(), role: "viewer".into() };
+    handler.answer_delegated(DelegatedRequest { command: verb, sender: by, operator: who }).await;
     let lines = log.lines();
     assert_eq!(lines.len(), 2, "{lines:#?}");
     assert!(lines.iter().all(|line| line.contains("from=spiffe://edge/member/az-b")), "{lines:#?}");
@@ -213,10 +220,12 @@ async fn fault_66_refused_calls_are_told_ten_times_a_minute() {
             let asked = Request::new(OrderRequest::default());
             grpc.unary(asked, path.parse().unwrap(), codec).await.expect_err("not a viewer's");
         }
-        let verb = Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() });
-        let by = Principal::Proven("spiffe://edge/member/az-b".parse().unwrap());
-        let who = Who { name: "spiffe://edge/viewer/eve".into(), role: "viewer".into() };
-        let Answer::Failure(failure) = handler.answer(Delegated { verb, by, who }).await else {
+        let verb = DelegatedCommand::Order(OrderRequest { order: 1, ..OrderRequest::default() });
+        let by = CallerPrincipal::Proven("spiffe://edge/member/az-b".parse().unwrap());
+        let who = OperatorIdentity { name: "spiffe://edge/viewer/eve".into(), role: "viewer".into() };
+        let DelegatedResponse::Failure(failure) =
+            handler.answer_delegated(DelegatedRequest { command: verb, sender: by, operator: who }).await
+        else {
             panic!("refused")
         };
         assert_eq!(failure.kind, "refused");
@@ -244,10 +253,10 @@ async fn fault_66_orders_are_told_sixty_times_a_minute() {
         let codec = tonic_prost::ProstCodec::<OrderRequest, ()>::default();
         let path = "/vipd.v1.Admin/Order".parse().unwrap();
         grpc.unary(Request::new(OrderRequest::default()), path, codec).await.expect_err("no cluster yet");
-        let verb = Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() });
-        let by = Principal::Proven("spiffe://edge/member/az-b".parse().unwrap());
-        let who = Who { name: "\u{1}".repeat(200), role: "operator".into() };
-        handler.answer(Delegated { verb, by, who }).await;
+        let verb = DelegatedCommand::Order(OrderRequest { order: 1, ..OrderRequest::default() });
+        let by = CallerPrincipal::Proven("spiffe://edge/member/az-b".parse().unwrap());
+        let who = OperatorIdentity { name: "\u{1}".repeat(200), role: "operator".into() };
+        handler.answer_delegated(DelegatedRequest { command: verb, sender: by, operator: who }).await;
     }
     let lines = log.lines();
     for words in [" request by an operator who=", " request by an operator through another member "] {

@@ -9,11 +9,11 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::Code;
 use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::{self, AppendRequest, Envelope, HelloRequest, RaftVote};
-use vipd_engine::decide::{Change, Refusal, Role};
-use vipd_model::{Incarnation, Member};
+use vipd_engine::decide::{MembershipChange, RaftRole, RequestRefusal};
+use vipd_model::{Incarnation, MemberDescription};
 use vipd_raft::Consensus;
 use vipd_runtime::clock;
-use vipd_transport::tls::Credentials;
+use vipd_transport::tls::TlsCredentials;
 
 use crate::age::{came_too_late, channel};
 use crate::lifeline::{Running, run};
@@ -51,7 +51,7 @@ impl Process {
         running
             .group
             .reports()
-            .set(proto::Member { name: NAMES[at].into(), ..Default::default() }, |_, _| false);
+            .set_own_report(proto::Member { name: NAMES[at].into(), ..Default::default() }, |_, _| false);
         Self { runtime: Some(runtime), running }
     }
 
@@ -66,14 +66,14 @@ impl Process {
     }
 
     /// Makes a change, once the first membership, or the one before, is agreed.
-    async fn change(&self, change: Change) {
+    async fn change(&self, change: MembershipChange) {
         let mut refusals = std::collections::BTreeSet::new();
         let made = async {
             loop {
                 let (group, change) = (self.group().clone(), change.clone());
-                match self.on_its_own(async move { group.change(change).await }).await {
+                match self.on_its_own(async move { group.change_membership(change).await }).await {
                     Ok(()) => return,
-                    Err(Refusal::Unchanged(why)) => refusals.insert(why),
+                    Err(RequestRefusal::ChangeUnfinished(why)) => refusals.insert(why),
                     Err(other) => panic!("{other}"),
                 };
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -88,7 +88,7 @@ impl Process {
         let moved = async {
             while !leads(to) {
                 let (group, id) = (self.group().clone(), to.group().incarnation());
-                let _ = self.on_its_own(async move { group.transfer(id).await }).await;
+                let _ = self.on_its_own(async move { group.transfer_leadership(id).await }).await;
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         };
@@ -136,8 +136,8 @@ async fn group(lab: &Arc<Lab>) -> [Process; 4] {
     all
 }
 
-fn learn(lab: &Lab, at: usize) -> Change {
-    let member = Member {
+fn learn(lab: &Lab, at: usize) -> MembershipChange {
+    let member = MemberDescription {
         name: NAMES[at].parse().unwrap(),
         peer: lab.peers[at].to_string(),
         admin: None,
@@ -145,11 +145,11 @@ fn learn(lab: &Lab, at: usize) -> Change {
         priority: 100,
         witness: false,
     };
-    Change::Learn { member, until: clock::now() + BOUND }
+    MembershipChange::AddLearner { member, until: clock::now() + BOUND }
 }
 
 fn leads(process: &Process) -> bool {
-    process.group().view().role == Role::Leader
+    process.group().view().role == RaftRole::Leader
 }
 
 fn has_removed(process: &Process, name: &str) -> bool {
@@ -158,7 +158,7 @@ fn has_removed(process: &Process, name: &str) -> bool {
 
 /// What the key of the member `name` is told when it speaks as the leader of a term, in the name of `from`.
 async fn leads_by(
-    (name, key): (&str, &Arc<Credentials>),
+    (name, key): (&str, &Arc<TlsCredentials>),
     at: SocketAddr,
     from: Incarnation,
     to: Incarnation,
@@ -193,7 +193,7 @@ async fn fault_65_who_was_removed_deposes_nobody_whatever_the_files_list() {
     let [a, b, c, d] = group(&lab).await;
     let (id, key) = (c.group().incarnation(), Arc::clone(&c.running.mine));
     c.end().await;
-    a.change(Change::Remove([id].into())).await;
+    a.change(MembershipChange::Remove([id].into())).await;
     until("all know", || [&a, &b, &d].into_iter().all(|p| has_removed(p, "az-c"))).await;
     let term = a.group().view().term;
     for (at, member) in [(0, &a), (1, &b)] {
@@ -221,15 +221,15 @@ async fn who_was_away_follows_one_that_was_removed_and_taken_in_again() {
     let lab = lab().await;
     let [a, b, c, d] = group(&lab).await;
     let id = c.group().incarnation();
-    a.change(Change::Remove([id].into())).await;
+    a.change(MembershipChange::Remove([id].into())).await;
     until("az-b knows", || has_removed(&b, "az-c")).await;
     b.end().await;
     // For whom its peer port keeps places.
-    let kept = |lab: &Lab| a.running.lifelines.addresses().contains(&lab.peers[2].to_string());
+    let kept = |lab: &Lab| a.running.lifelines.peer_addresses().contains(&lab.peers[2].to_string());
     assert!(!kept(&lab), "its file lists it still");
     a.change(learn(&lab, 2)).await;
     assert!(kept(&lab), "it came at run time");
-    a.change(Change::Promote(id)).await;
+    a.change(MembershipChange::Promote(id)).await;
     a.until_leads(&c).await;
 
     let b = Process::start(&lab, 1).await;
@@ -243,10 +243,10 @@ async fn who_was_out_meanwhile_is_taken_in_by_one_that_it_saw_removed() {
     let lab = lab().await;
     let [a, b, c, d] = group(&lab).await;
     let [id_a, id_b, id_c, id_d] = [&a, &b, &c, &d].map(|p| p.group().incarnation());
-    a.change(Change::Remove([id_d].into())).await;
+    a.change(MembershipChange::Remove([id_d].into())).await;
     until("az-c knows", || has_removed(&c, "az-d")).await;
-    a.change(Change::Remove([id_c].into())).await;
-    until("az-c knows that it is out", || c.group().view().removed.is_some()).await;
+    a.change(MembershipChange::Remove([id_c].into())).await;
+    until("az-c knows that it is out", || c.group().view().removal_index.is_some()).await;
     // As long as it hears a leader it takes nothing from one that was removed. az-d's term is over: nobody follows it.
     let led = async |by: &Process, id, term| {
         leads_by((NAMES[if id == id_a { 0 } else { 3 }], &by.running.mine), lab.peers[2], id, id_c, term)
@@ -262,16 +262,16 @@ async fn who_was_out_meanwhile_is_taken_in_by_one_that_it_saw_removed() {
     tokio::time::timeout(BOUND, alone).await.expect("it goes by its file");
 
     a.change(learn(&lab, 3)).await;
-    a.change(Change::Promote(id_d)).await;
+    a.change(MembershipChange::Promote(id_d)).await;
     a.until_leads(&d).await;
     // Nobody is left that could tell it of the return.
-    d.change(Change::Remove([id_a].into())).await;
-    d.change(Change::Remove([id_b].into())).await;
+    d.change(MembershipChange::Remove([id_a].into())).await;
+    d.change(MembershipChange::Remove([id_b].into())).await;
     a.end().await;
     b.end().await;
     assert!(has_removed(&c, "az-d"));
     d.change(learn(&lab, 2)).await;
-    d.change(Change::Promote(id_c)).await;
+    d.change(MembershipChange::Promote(id_c)).await;
     until("it follows az-d", || c.group().view().leader == Some(id_d)).await;
     assert!(!has_removed(&c, "az-d"));
 }
@@ -282,10 +282,10 @@ async fn a_removed_member_keeps_following_the_leader_that_it_has_accepted() {
     let lab = lab().await;
     let [a, _b, c, d] = group(&lab).await;
     let [id_c, id_d] = [&c, &d].map(|p| p.group().incarnation());
-    a.change(Change::Remove([id_d].into())).await;
+    a.change(MembershipChange::Remove([id_d].into())).await;
     until("az-c knows", || has_removed(&c, "az-d")).await;
-    a.change(Change::Remove([id_c].into())).await;
-    until("az-c knows that it is out", || c.group().view().removed.is_some()).await;
+    a.change(MembershipChange::Remove([id_c].into())).await;
+    until("az-c knows that it is out", || c.group().view().removal_index.is_some()).await;
     let term = a.group().view().term.0 + 1;
     let append = async || leads_by(("az-d", &d.running.mine), lab.peers[2], id_d, id_c, term).await;
     let first = async {

@@ -4,17 +4,17 @@ use std::assert_matches;
 use std::fs;
 use std::sync::Arc;
 
-use vipd_transport::tls::{Credentials, ExpectedPeer, Files, LoadError, Port};
+use vipd_transport::tls::{ExpectedPeer, ListenerPortKind, TlsCredentials, TlsFilePaths, TlsLoadError};
 
 use crate::handshake::{meet, member, member_a, name};
 use crate::pki::{Kind, Pki};
 
-pub fn issue_with_serial(pki: &Pki, who: &str, serial: u64) -> Files {
+pub fn issue_with_serial(pki: &Pki, who: &str, serial: u64) -> TlsFilePaths {
     pki.issue_as(who, who, &Kind { serial: Some(serial), ..Kind::default() })
 }
 
-pub fn with_crl(pki: &Pki, files: Files) -> Files {
-    Files { crl: Some(pki.path("crl.pem")), ..files }
+pub fn with_crl(pki: &Pki, files: TlsFilePaths) -> TlsFilePaths {
+    TlsFilePaths { crl: Some(pki.path("crl.pem")), ..files }
 }
 
 #[tokio::test]
@@ -24,13 +24,16 @@ async fn fault_64_a_revoked_client_or_server_is_refused() {
     let a = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10)), "az-a");
     let b = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-b", 11)), "az-b");
     let c = member(&issue_with_serial(&pki, "member/az-c", 12), "az-c");
-    let alice = Arc::new(Credentials::of_person(issue_with_serial(&pki, "operator/alice", 13)).unwrap());
-    let eve = Arc::new(Credentials::of_person(issue_with_serial(&pki, "viewer/eve", 14)).unwrap());
-    let everybody = async |a: &Arc<Credentials>| {
+    let alice = Arc::new(TlsCredentials::of_person(issue_with_serial(&pki, "operator/alice", 13)).unwrap());
+    let eve = Arc::new(TlsCredentials::of_person(issue_with_serial(&pki, "viewer/eve", 14)).unwrap());
+    let everybody = async |a: &Arc<TlsCredentials>| {
         let mut told = Vec::new();
-        for (port, client) in
-            [(Port::Peer, &b), (Port::Peer, &c), (Port::Operators, &alice), (Port::Operators, &eve)]
-        {
+        for (port, client) in [
+            (ListenerPortKind::Peer, &b),
+            (ListenerPortKind::Peer, &c),
+            (ListenerPortKind::Operators, &alice),
+            (ListenerPortKind::Operators, &eve),
+        ] {
             told.push(meet(a, port, Arc::clone(client), member_a()).await);
         }
         told.into_iter().map(|(principal, told)| (principal.is_ok(), told)).collect::<Vec<_>>()
@@ -45,7 +48,8 @@ async fn fault_64_a_revoked_client_or_server_is_refused() {
     let fine = (true, Ok(()));
     assert_eq!(everybody(&a).await, [fine.clone(), out.clone(), out, fine]);
     // A revoked server is refused too: az-b no longer connects to az-c, and says why.
-    let (_, told) = meet(&c, Port::Peer, Arc::clone(&b), ExpectedPeer::Member(name("az-c"))).await;
+    let (_, told) =
+        meet(&c, ListenerPortKind::Peer, Arc::clone(&b), ExpectedPeer::Member(name("az-c"))).await;
     assert_eq!(told, Err("refused by me: it is revoked".to_owned()));
 }
 
@@ -57,8 +61,8 @@ async fn an_expired_list_still_applies() {
     let a = member(&with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10)), "az-a");
     assert!(a.warnings()[0].starts_with("tls.crl should have been renewed"));
     let (b, c) = (issue_with_serial(&pki, "member/az-b", 11), issue_with_serial(&pki, "member/az-c", 12));
-    assert!(meet(&a, Port::Peer, member(&b, "az-b"), member_a()).await.0.is_ok());
-    assert!(meet(&a, Port::Peer, member(&c, "az-c"), member_a()).await.0.is_err());
+    assert!(meet(&a, ListenerPortKind::Peer, member(&b, "az-b"), member_a()).await.0.is_ok());
+    assert!(meet(&a, ListenerPortKind::Peer, member(&c, "az-c"), member_a()).await.0.is_err());
     pki.revoke(&[12], 1);
     a.reload().unwrap();
     assert!(a.warnings().is_empty());
@@ -73,13 +77,13 @@ async fn a_list_covers_only_its_own_ca() {
     for pki in [&old, &new] {
         fs::write(pki.path("both.pem"), &both).unwrap();
     }
-    let trusts_both = |pki: &Pki, files: Files| Files { ca: pki.path("both.pem"), ..files };
+    let trusts_both = |pki: &Pki, files: TlsFilePaths| TlsFilePaths { ca: pki.path("both.pem"), ..files };
     let a = trusts_both(&old, with_crl(&old, issue_with_serial(&old, "member/az-a", 10)));
     let a = member(&a, "az-a");
     // The same serial number from the other CA is a different certificate.
     for (pki, welcome) in [(&old, false), (&new, true)] {
         let b = member(&trusts_both(pki, issue_with_serial(pki, "member/az-b", 11)), "az-b");
-        let (principal, told) = meet(&a, Port::Peer, b, member_a()).await;
+        let (principal, told) = meet(&a, ListenerPortKind::Peer, b, member_a()).await;
         assert_eq!((principal.is_ok(), told.is_ok()), (welcome, welcome), "{told:?}");
     }
 }
@@ -89,7 +93,7 @@ fn fault_63_an_invalid_list_is_refused() {
     let pki = Pki::new();
     let list = pki.revoke(&[12], 30);
     let files = with_crl(&pki, issue_with_serial(&pki, "member/az-a", 10));
-    let load = || Credentials::of_member(files.clone(), &name("edge"), &name("az-a"));
+    let load = || TlsCredentials::of_member(files.clone(), &name("edge"), &name("az-a"));
     let credentials = load().unwrap();
     let refused = |words: &str| {
         for error in [load().map(drop), credentials.reload()].map(|r| r.expect_err("is refused")) {
@@ -112,7 +116,7 @@ fn fault_63_an_invalid_list_is_refused() {
     // A member whose own certificate is revoked learns that when it loads its files.
     pki.revoke(&[10], 30);
     refused("it is revoked");
-    assert_matches!(load(), Err(LoadError::Refused { .. }));
+    assert_matches!(load(), Err(TlsLoadError::Refused { .. }));
     fs::write(&list, good).unwrap();
     credentials.reload().unwrap();
 }

@@ -19,8 +19,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use vipd_node::metrics::Metrics;
 use vipd_node::rpc::listen;
-use vipd_transport::conn::roles::{Denied, TABLE, check};
-use vipd_transport::tls::{Credentials, Principal, Role, Transport};
+use vipd_transport::conn::roles::{AuthorizationError, TABLE, check};
+use vipd_transport::tls::{AccessRole, CallerPrincipal, ClusterTransport, TlsCredentials};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki, expired};
@@ -54,33 +54,33 @@ fn the_table_has_every_method_and_no_other() {
     assert!(TABLE.iter().all(|(_, roles)| !roles.is_empty()));
     // The ports share no role, and neither does a method.
     for (method, roles) in TABLE {
-        assert_eq!(method.starts_with("/vipd.v1.Peer/"), roles.contains(&Role::Member), "{method}");
-        assert!(!roles.contains(&Role::Member) || roles.len() == 1, "{method}");
+        assert_eq!(method.starts_with("/vipd.v1.Peer/"), roles.contains(&AccessRole::Member), "{method}");
+        assert!(!roles.contains(&AccessRole::Member) || roles.len() == 1, "{method}");
     }
 }
 
 #[test]
 fn whatever_is_not_allowed_is_denied() {
-    let principal = |text: &str| Principal::Proven(text.parse().unwrap());
+    let principal = |text: &str| CallerPrincipal::Proven(text.parse().unwrap());
     let (alice, eve, b) = (
         principal("spiffe://edge/operator/alice"),
         principal("spiffe://edge/viewer/eve"),
         principal("spiffe://edge/member/az-b"),
     );
-    let local = |role| Principal::Local { role, uid: 1000 };
+    let local = |role| CallerPrincipal::Local { role, uid: 1000 };
     for (method, roles) in TABLE {
-        let may = |principal: &Principal| check(Some(principal), method).is_ok();
-        assert_eq!(may(&alice), roles.contains(&Role::Operator), "{method}");
-        assert_eq!(may(&eve), roles.contains(&Role::Viewer), "{method}");
-        assert_eq!(may(&b), roles.contains(&Role::Member), "{method}");
-        assert_eq!(may(&local(Role::Operator)), roles.contains(&Role::Operator), "{method}");
-        assert_eq!(may(&local(Role::Viewer)), roles.contains(&Role::Viewer), "{method}");
-        assert!(may(&Principal::Unproven), "{method}");
-        assert_eq!(check(None, method), Err(Denied::Unknown), "{method}");
+        let may = |principal: &CallerPrincipal| check(Some(principal), method).is_ok();
+        assert_eq!(may(&alice), roles.contains(&AccessRole::Operator), "{method}");
+        assert_eq!(may(&eve), roles.contains(&AccessRole::Viewer), "{method}");
+        assert_eq!(may(&b), roles.contains(&AccessRole::Member), "{method}");
+        assert_eq!(may(&local(AccessRole::Operator)), roles.contains(&AccessRole::Operator), "{method}");
+        assert_eq!(may(&local(AccessRole::Viewer)), roles.contains(&AccessRole::Viewer), "{method}");
+        assert!(may(&CallerPrincipal::Unproven), "{method}");
+        assert_eq!(check(None, method), Err(AuthorizationError::Unknown), "{method}");
     }
     for path in ["", "/", "/vipd.v1.Admin/", "/vipd.v1.Admin/getstatus", "/vipd.v1.Admin/GetStatus/", "*"] {
-        for principal in [&alice, &b, &Principal::Unproven] {
-            assert_eq!(check(Some(principal), path), Err(Denied::NoSuchMethod(path.to_owned())));
+        for principal in [&alice, &b, &CallerPrincipal::Unproven] {
+            assert_eq!(check(Some(principal), path), Err(AuthorizationError::NoSuchMethod(path.to_owned())));
         }
     }
 }
@@ -212,8 +212,8 @@ fn free() -> SocketAddr {
 
 pub async fn listeners(pki: &Pki) -> Listeners {
     let credentials =
-        Arc::new(Credentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap());
-    let transport = Transport::Mutual(credentials);
+        Arc::new(TlsCredentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap());
+    let transport = ClusterTransport::Mutual(credentials);
     let member = member::new(None).await;
     let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = peers.local_addr().unwrap();
@@ -226,12 +226,12 @@ pub async fn listeners(pki: &Pki) -> Listeners {
     );
     let config = member::config(dir.path(), &more);
     let (handler, kept) = handler();
-    let routes = listen::routes(handler.clone()).await.unwrap();
-    listen::operators_socket(&config, routes.clone()).unwrap();
-    listen::operators_port(&config, &transport, routes, &handler).await.unwrap();
+    let routes = listen::admin_routes(handler.clone()).await.unwrap();
+    listen::open_admin_socket(&config, routes.clone()).unwrap();
+    listen::open_admin_port(&config, &transport, routes, &handler).await.unwrap();
     let (stands, standing) = tokio::sync::watch::channel(Default::default());
     let (starting, _) = member::handler();
-    listen::monitors(&config, Metrics::new().unwrap(), starting, standing).await.unwrap();
+    listen::open_metrics_port(&config, Metrics::new().unwrap(), starting, standing).await.unwrap();
     Listeners { peer, operators, socket, metrics, _dir: dir, _kept: Box::new((kept, stands, member)) }
 }
 
@@ -314,7 +314,7 @@ async fn fault_64_every_method_on_every_port_with_every_identity() {
     print("the operators' port", &heads, &table);
     for (path, row) in &table {
         assert_eq!(row[..9], [Out; 9], "{path} on the operators' port");
-        assert_eq!(row[9..], [of(Role::Viewer, path), of(Role::Operator, path), Out], "{path}");
+        assert_eq!(row[9..], [of(AccessRole::Viewer, path), of(AccessRole::Operator, path), Out], "{path}");
     }
 
     // The kernel says who speaks: root is an operator, and whom somebody lets in otherwise a viewer. More: local.rs.
@@ -324,7 +324,8 @@ async fn fault_64_every_method_on_every_port_with_every_identity() {
     }
     let (mut local, mut monitor) = (Table::new(), Table::new());
     for path in methods() {
-        for (user, role) in [(LocalUser::Root, Role::Operator), (LocalUser::Nobody, Role::Viewer)] {
+        for (user, role) in [(LocalUser::Root, AccessRole::Operator), (LocalUser::Nobody, AccessRole::Viewer)]
+        {
             let call = call_local(&az_a.socket, user, &path);
             let came = timeout(BOUND, call).await.expect("an answer in time");
             assert_eq!(came, of(role, &path), "{path} on the socket, as {}", role.into_str());
@@ -344,7 +345,7 @@ async fn fault_64_every_method_on_every_port_with_every_identity() {
 }
 
 /// What operators and viewers may, written down a second time: not read from the table that is tested.
-fn of(role: Role, path: &str) -> Came {
+fn of(role: AccessRole, path: &str) -> Came {
     let (operators, both) = match path {
         p if p.starts_with("/vipd.v1.Peer/") => (false, false),
         "/vipd.v1.Admin/TransferLeader"
@@ -354,6 +355,6 @@ fn of(role: Role, path: &str) -> Came {
         | "/vipd.v1.Admin/Diagnose" => (true, false),
         _ => (true, true),
     };
-    let may = if role == Role::Operator { operators } else { both };
+    let may = if role == AccessRole::Operator { operators } else { both };
     if may { Came::Through } else { Came::Denied }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use vipd_transport::tls::Files;
+use vipd_transport::tls::TlsFilePaths;
 
 use crate::pki::{Kind, Pki, chmod, expired};
 
@@ -19,10 +19,10 @@ peer = "127.0.0.1:7400"
 "#;
 
 /// Exit code, standard output and standard error of `vipd --check`, and of `vipd`.
-fn run(files: &Files) -> [(i32, String); 2] {
+fn run(files: &TlsFilePaths) -> [(i32, String); 2] {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("vipd.toml");
-    let Files { ca, cert, key, .. } = files;
+    let TlsFilePaths { ca, cert, key, .. } = files;
     let data = dir.path().join("data");
     // A data directory that cannot be made: whoever gets so far has taken the certificates.
     std::fs::write(&data, "").unwrap();
@@ -44,10 +44,10 @@ fn fault_63_vipd_does_not_start_and_says_why() {
     let exposed = pki.issue_as("exposed", "member/az-a", &Kind::default());
     chmod(&exposed.key, 0o604);
     for (files, words) in [
-        (Files { key: other.key.clone(), ..mine.clone() }, "is not the key of the certificate"),
+        (TlsFilePaths { key: other.key.clone(), ..mine.clone() }, "is not the key of the certificate"),
         (pki.issue_as("old", "member/az-a", &expired()), "has been over for"),
         (other, "is spiffe://edge/member/az-b, and this is spiffe://edge/member/az-a"),
-        (Files { ca: another.path("ca.pem"), ..mine.clone() }, "was not issued by the CA"),
+        (TlsFilePaths { ca: another.path("ca.pem"), ..mine.clone() }, "was not issued by the CA"),
         (exposed, "mode 0604: everybody on this host can read it"),
     ] {
         for (code, said) in run(&files) {
@@ -88,7 +88,7 @@ fn fault_63_a_certificate_that_ends_soon_is_warned_of() {
 fn a_ca_certificate_in_place_of_a_members_is_named_as_one() {
     let pki = Pki::new();
     let mine = pki.issue("member/az-a");
-    for (code, said) in run(&Files { cert: pki.path("ca.pem"), ..mine }) {
+    for (code, said) in run(&TlsFilePaths { cert: pki.path("ca.pem"), ..mine }) {
         assert_eq!(code, 2, "{said}");
         assert!(said.contains("ca.pem is a CA certificate"), "{said}");
         assert!(
@@ -106,7 +106,7 @@ fn both_cas_of_a_joined_file_count() {
     let both = old.path("both.pem");
     std::fs::write(&both, format!("{}{}", read(&old).trim_end(), read(&new))).unwrap();
     for pki in [&old, &new] {
-        let [(code, said), _] = run(&Files { ca: both.clone(), ..pki.issue("member/az-a") });
+        let [(code, said), _] = run(&TlsFilePaths { ca: both.clone(), ..pki.issue("member/az-a") });
         assert_eq!(code, 0, "{said}");
     }
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use vipd_transport::tls::Credentials;
+use vipd_transport::tls::TlsCredentials;
 
 use crate::host::{Host, operator};
 use crate::pki::{Kind, Pki, with_sha512};
@@ -55,7 +55,7 @@ async fn an_unverified_list_spares_a_newer_certificate() {
     let host = Host::new(&present);
     host.load(&with_sha512(&former.without_key_id(&former.list(6, &[ALICE], None))));
     let kind = Kind { serial: Some(ALICE), days: (0, 90), ..Kind::default() };
-    let alice = Credentials::of_person(present.issue_as("alice", "operator/alice", &kind)).unwrap();
+    let alice = TlsCredentials::of_person(present.issue_as("alice", "operator/alice", &kind)).unwrap();
     assert!(host.admits(&Arc::new(alice)).await);
 }
 

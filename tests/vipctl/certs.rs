@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use vipd_transport::tls::{Credentials, Files};
+use vipd_transport::tls::{TlsCredentials, TlsFilePaths};
 
 use crate::{code, json, text, vipctl};
 
@@ -23,9 +23,9 @@ fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
-fn files(dir: &Path, stem: &str) -> Files {
+fn files(dir: &Path, stem: &str) -> TlsFilePaths {
     let file = |end: &str| dir.join(format!("{stem}.{end}"));
-    Files { ca: dir.join("ca.pem"), cert: file("pem"), key: file("key"), crl: None }
+    TlsFilePaths { ca: dir.join("ca.pem"), cert: file("pem"), key: file("key"), crl: None }
 }
 
 /// Nothing listens at the endpoint, so the warning also has to come before an error.
@@ -36,7 +36,7 @@ async fn a_user_is_warned_in_the_last_14_days_of_their_certificate() {
     made(dir, &["init", "--cluster", "edge"]).await;
     for (role, days, is_warned) in [("operator", "15", false), ("viewer", "14", true)] {
         made(dir, &["issue", role, "alice", "--days", days]).await;
-        let Files { ca, cert, key, .. } = files(dir, &format!("{role}-alice"));
+        let TlsFilePaths { ca, cert, key, .. } = files(dir, &format!("{role}-alice"));
         let [ca, cert, key] = [&ca, &cert, &key].map(|path| path.to_str().unwrap());
         let endpoint =
             format!("https://{}", std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
@@ -67,11 +67,11 @@ async fn a_ca_and_certificates_that_vipd_takes() {
     assert_eq!((&issued["role"], &issued["days"]), (&"member".into(), &3649.into()), "{issued}");
     assert_eq!((mode(&dir.join("az-a.key")), mode(&dir.join("az-a.pem"))), (0o600, 0o644));
     let (edge, az_a) = ("edge".parse().unwrap(), "az-a".parse().unwrap());
-    assert!(Credentials::of_member(files(dir, "az-a"), &edge, &az_a).is_ok());
+    assert!(TlsCredentials::of_member(files(dir, "az-a"), &edge, &az_a).is_ok());
 
     for role in ["operator", "viewer"] {
         made(dir, &["issue", role, "alice", "--days", "7"]).await;
-        let person = Credentials::of_person(files(dir, &format!("{role}-alice"))).unwrap();
+        let person = TlsCredentials::of_person(files(dir, &format!("{role}-alice"))).unwrap();
         assert_eq!(person.identity().to_string(), format!("spiffe://edge/{role}/alice"));
     }
     assert_eq!(made(dir, &["issue", "operator", "bob"]).await["days"], 89);
@@ -185,8 +185,8 @@ async fn what_is_taken_back_stands_in_one_list_that_vipd_takes() {
     assert_eq!(serials, [serial("operator-alice.pem"), serial("az-b.pem")]);
 
     let load = |name: &str| {
-        let files = Files { crl: Some(dir.join("crl.pem")), ..files(dir, name) };
-        Credentials::of_member(files, &"edge".parse().unwrap(), &name.parse().unwrap())
+        let files = TlsFilePaths { crl: Some(dir.join("crl.pem")), ..files(dir, name) };
+        TlsCredentials::of_member(files, &"edge".parse().unwrap(), &name.parse().unwrap())
     };
     assert!(load("az-a").is_ok() && load("az-c").is_ok());
     assert!(load("az-b").unwrap_err().to_string().contains("it is revoked"));

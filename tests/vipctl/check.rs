@@ -14,10 +14,12 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use vipd_config::{Config, InForce};
-use vipd_health::external::protocol::{Connection, Hello, Outcome, Request};
+use vipd_config::{ActiveConfig, Config};
+use vipd_health::external::protocol::{
+    CheckerConnection, CheckerHello, CheckerRequest, ExternalCheckOutcome,
+};
 use vipd_health::external::serve;
-use vipd_model::{Checkup, Health, ProxiesDown, SERVER_SPREAD};
+use vipd_model::{Health, HealthSummary, ProxyStates, SERVER_SPREAD};
 
 const BOUND: Duration = Duration::from_secs(30);
 
@@ -30,10 +32,10 @@ const DAEMON: u32 = 1;
 
 struct Member {
     dir: tempfile::TempDir,
-    config: watch::Sender<InForce>,
+    config: watch::Sender<ActiveConfig>,
     /// The result of vipd's own checks.
-    own: watch::Sender<Checkup>,
-    health: watch::Receiver<Checkup>,
+    own: watch::Sender<HealthSummary>,
+    health: watch::Receiver<HealthSummary>,
 }
 
 fn own_uid() -> u32 {
@@ -41,7 +43,7 @@ fn own_uid() -> u32 {
 }
 
 /// Unless `checks` name a user, they belong to the user who runs the test.
-fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
+fn in_force(dir: &tempfile::TempDir, checks: &str) -> ActiveConfig {
     let own = checks.replace('{', &format!("{{ user = \"{}\",", own_uid())).replace(",}", " }");
     let checks = if checks.contains("user =") { checks } else { &own };
     let text = format!(
@@ -50,7 +52,7 @@ fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
          [[members]]\nname = \"az-a\"\npeer = \"127.0.0.1:7400\"\n[health.checks]\n{checks}\n",
         dir.path().display()
     );
-    InForce::new(Arc::new(Config::parse(text.as_bytes(), "test", None).unwrap()))
+    ActiveConfig::new(Arc::new(Config::parse(text.as_bytes(), "test", None).unwrap()))
 }
 
 impl Member {
@@ -59,7 +61,7 @@ impl Member {
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let config = watch::Sender::new(in_force(&dir, checks));
-        let own = watch::Sender::new(Checkup::default());
+        let own = watch::Sender::new(HealthSummary::default());
         let health = serve(config.subscribe(), own.subscribe()).unwrap();
         Self { dir, config, own, health }
     }
@@ -91,10 +93,10 @@ impl Member {
     }
 
     /// Opens a connection on which the test itself plays the checker.
-    async fn connect(&self) -> Connection {
+    async fn connect(&self) -> CheckerConnection {
         let mut connection =
-            Connection::new(UnixStream::connect(self.path("admin.sock.check")).await.unwrap());
-        connection.send(&Hello { name: None }).await.unwrap();
+            CheckerConnection::new(UnixStream::connect(self.path("admin.sock.check")).await.unwrap());
+        connection.send(&CheckerHello { name: None }).await.unwrap();
         connection
     }
 
@@ -148,15 +150,15 @@ async fn assert_exits(checker: Child, code: i32, words: &str) {
 }
 
 /// Waits for the next request to run the command, and returns its timeout in milliseconds.
-async fn wait_for_request(connection: &mut Connection) -> u64 {
+async fn wait_for_request(connection: &mut CheckerConnection) -> u64 {
     match timeout(BOUND, connection.receive()).await.unwrap().unwrap() {
-        Request::Run { timeout_ms, .. } => timeout_ms,
-        Request::Refuse(refusal) => panic!("{refusal:?}"),
+        CheckerRequest::Run { timeout_ms, .. } => timeout_ms,
+        CheckerRequest::Refuse(refusal) => panic!("{refusal:?}"),
     }
 }
 
 /// Sends an outcome, and waits for the next request. vipd has counted the outcome by then.
-async fn report(connection: &mut Connection, outcome: Outcome) -> u64 {
+async fn report(connection: &mut CheckerConnection, outcome: ExternalCheckOutcome) -> u64 {
     connection.send(&outcome).await.unwrap();
     wait_for_request(connection).await
 }
@@ -204,7 +206,7 @@ async fn a_checker_restart_is_tolerated() {
     wait_for_death(&command).await;
     let mut second = member.connect().await;
     wait_for_request(&mut second).await;
-    report(&mut second, Outcome::Passed).await;
+    report(&mut second, ExternalCheckOutcome::Passed).await;
     assert!(!member.health.has_changed().unwrap(), "{:?}", member.health.borrow().health);
 }
 
@@ -254,23 +256,23 @@ async fn rise_and_fall_count_results() {
     let mut member = Member::start("a = { interval_ms = 10, timeout_ms = 20000, fall = 3, rise = 2 }");
     let mut checker = member.connect().await;
     assert_eq!(wait_for_request(&mut checker).await, 20000);
-    let failed = || Outcome::Failed { reason: format!("no\n{}", "x".repeat(1000)) };
+    let failed = || ExternalCheckOutcome::Failed { reason: format!("no\n{}", "x".repeat(1000)) };
     let unhealthy = Health::Unhealthy(format!("external check a: no {}", "x".repeat(197)));
     // The first result sets the verdict, regardless of `rise` and `fall`.
     let (up, down) = (&Health::Healthy, &unhealthy);
     for (passes, expected) in
         [(false, down), (true, down), (true, up), (false, up), (false, up), (false, down)]
     {
-        report(&mut checker, if passes { Outcome::Passed } else { failed() }).await;
+        report(&mut checker, if passes { ExternalCheckOutcome::Passed } else { failed() }).await;
         assert_eq!(member.health.borrow_and_update().health, *expected);
     }
     member.reload("a = { interval_ms = 10, timeout_ms = 21000, fall = 50, rise = 3 }");
     assert_eq!(report(&mut checker, failed()).await, 21000);
     for _ in 0..2 {
-        report(&mut checker, Outcome::Passed).await;
+        report(&mut checker, ExternalCheckOutcome::Passed).await;
     }
     assert!(!member.health.has_changed().unwrap(), "{:?}", member.health.borrow().health);
-    report(&mut checker, Outcome::Passed).await;
+    report(&mut checker, ExternalCheckOutcome::Passed).await;
     assert_eq!(member.health.borrow().health, Health::Healthy);
 }
 
@@ -290,13 +292,13 @@ async fn a_busy_haproxy_excuses_a_timeout() {
     let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
     wait_for_request(&mut checker).await;
-    let timed_out = || Outcome::TimedOut { reason: "killed".to_owned() };
+    let timed_out = || ExternalCheckOutcome::TimedOut { reason: "killed".to_owned() };
     for (is_busy, outcome, is_healthy) in [
-        (true, Outcome::Passed, true),
+        (true, ExternalCheckOutcome::Passed, true),
         (true, timed_out(), true),
-        (true, Outcome::Failed { reason: "no".to_owned() }, false),
+        (true, ExternalCheckOutcome::Failed { reason: "no".to_owned() }, false),
         (true, timed_out(), false),
-        (false, Outcome::Passed, true),
+        (false, ExternalCheckOutcome::Passed, true),
         (false, timed_out(), false),
     ] {
         member.own.send_modify(|own| own.busy = is_busy.then(|| "maxconn".to_owned()));
@@ -312,10 +314,10 @@ async fn a_busy_haproxy_excuses_a_slow_failure() {
     let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
     wait_for_request(&mut checker).await;
-    report(&mut checker, Outcome::Passed).await;
+    report(&mut checker, ExternalCheckOutcome::Passed).await;
     member.own.send_modify(|own| own.busy = Some("maxconn".to_owned()));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    report(&mut checker, Outcome::Failed { reason: "curl: (28)".to_owned() }).await;
+    report(&mut checker, ExternalCheckOutcome::Failed { reason: "curl: (28)".to_owned() }).await;
     assert_eq!(member.health.borrow().health, Health::Healthy);
 }
 
@@ -324,12 +326,12 @@ async fn a_command_is_judged_like_http_checks() {
     let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
     wait_for_request(&mut checker).await;
-    let proxies_down = Some(ProxiesDown { count: 1, ..ProxiesDown::default() });
-    member.own.send_replace(Checkup { is_throttled: true, proxies_down, ..Checkup::default() });
-    report(&mut checker, Outcome::Passed).await;
-    report(&mut checker, Outcome::TimedOut { reason: "killed".to_owned() }).await;
+    let proxies_down = Some(ProxyStates { count: 1, ..ProxyStates::default() });
+    member.own.send_replace(HealthSummary { is_throttled: true, proxies_down, ..HealthSummary::default() });
+    report(&mut checker, ExternalCheckOutcome::Passed).await;
+    report(&mut checker, ExternalCheckOutcome::TimedOut { reason: "killed".to_owned() }).await;
     assert_eq!(member.health.borrow().health, Health::Healthy, "a rate limit delays the command too");
-    report(&mut checker, Outcome::Failed { reason: "503".to_owned() }).await;
+    report(&mut checker, ExternalCheckOutcome::Failed { reason: "503".to_owned() }).await;
     assert_eq!(member.health.borrow().spread, SERVER_SPREAD, "the others notice the lost servers later");
 }
 
@@ -416,6 +418,6 @@ async fn bad_connections_do_not_disturb_a_checker() {
         idle.push(connect().await);
     }
     assert!(is_closed(&mut idle[0]).await);
-    report(&mut checker, Outcome::Passed).await;
+    report(&mut checker, ExternalCheckOutcome::Passed).await;
     assert_eq!(member.health.borrow().health, Health::Healthy);
 }

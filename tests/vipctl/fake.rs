@@ -287,7 +287,7 @@ pub fn no_quorum() -> Status {
     let mut status = Status { leader: None, state: "no-quorum".into(), lease_remaining_ms: None, ..steady() };
     status.members[0].reachable = false;
     status.add_problem(vipd_api::proto::Problem::new(
-        vipd_api::problem::Kind::NoQuorum,
+        vipd_api::problem::ProblemKind::NoQuorum,
         "no leader since 12 s",
     ));
     status

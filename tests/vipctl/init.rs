@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::json;
 use tempfile::TempDir;
-use vipd_config::bundle::Bundle;
+use vipd_config::bundle::InstallBundle;
 
 use super::*;
 
@@ -118,10 +118,10 @@ impl Machine {
         std::fs::read_to_string(self.0.path().join("edge/aws.sh")).unwrap()
     }
 
-    fn bundle(&self, member: &str) -> Bundle {
+    fn bundle(&self, member: &str) -> InstallBundle {
         let path = self.0.path().join(format!("edge/{member}.bundle"));
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        Bundle::read(&std::fs::read(path).unwrap()).unwrap()
+        InstallBundle::read(&std::fs::read(path).unwrap()).unwrap()
     }
 }
 

@@ -109,7 +109,7 @@ async fn status_names_what_is_wrong() {
     fake.script(|s| {
         let mut status = Status { state: "degraded".into(), ..steady() };
         status.add_problem(vipd_api::proto::Problem::new(
-            vipd_api::problem::Kind::Other,
+            vipd_api::problem::ProblemKind::Other,
             "1 of 2 routes in sync\x1b[31m",
         ));
         status.members[2] = Member {

@@ -230,7 +230,7 @@ async fn status_shows_drains_and_the_pause() {
             ..steady()
         };
         status.add_problem(vipd_api::proto::Problem::new(
-            vipd_api::problem::Kind::Paused,
+            vipd_api::problem::ProblemKind::Paused,
             "paused since 2026-11-22T10:00:00Z",
         ));
         status.members[2].drained = true;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use vipd_api::problem::Kind;
+use vipd_api::problem::ProblemKind;
 use vipd_api::proto::Problem;
 use vipd_api::verdict::Verdict;
 
@@ -52,7 +52,7 @@ fn wrong_route(status: &mut Status) -> &mut Route {
 
 fn nobody_may_own(status: &mut Status, lease_remaining_ms: Option<u64>) {
     status.lease_remaining_ms = lease_remaining_ms;
-    status.add_problem(Problem::new(Kind::NoEligibleOwner, "no member is allowed to own the VIP"));
+    status.add_problem(Problem::new(ProblemKind::NoEligibleOwner, "no member is allowed to own the VIP"));
 }
 
 async fn cluster_after(change: Change) -> (Fake, String) {
@@ -128,13 +128,13 @@ async fn the_manuals_scripts_page_for_an_outage_and_a_lost_reserve() {
     let routine: Change = |status| {
         status.members[0].drained = true;
         status.state = "paused".into();
-        status.add_problem(Problem::new(Kind::Paused, "the cluster is paused"));
-        status.add_problem(Problem::new(Kind::HaproxyCfgDiffers, "az-a has another haproxy.cfg"));
+        status.add_problem(Problem::new(ProblemKind::Paused, "the cluster is paused"));
+        status.add_problem(Problem::new(ProblemKind::HaproxyCfgDiffers, "az-a has another haproxy.cfg"));
     };
     assert_eq!(pages(routine).await, [false, false]);
     assert_eq!(pages(|status| Verdict::ProbablyNotServed.write_to(status)).await, [true, false]);
     let degraded: Change =
-        |status| status.add_problem(Problem::new(Kind::PermissionDenied, "az-a is denied"));
+        |status| status.add_problem(Problem::new(ProblemKind::PermissionDenied, "az-a is denied"));
     assert_eq!(pages(degraded).await, [false, true]);
     let lost_port: Change = |status| status.members[0].not_in_service = Some("it lacks port 443".into());
     assert_eq!(pages(lost_port).await, [false, true]);

@@ -19,7 +19,7 @@ use prost_types::enum_descriptor_proto::EnumReservedRange;
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto, FileDescriptorSet,
 };
-use vipd_model::Release;
+use vipd_model::ReleaseVersion;
 
 /// The number of a field or an enum value.
 struct Number {
@@ -111,7 +111,7 @@ impl Interface {
 
 #[test]
 fn released_items_exist_or_are_reserved() {
-    let path = format!("{}/tests/released/{}.binpb", env!("CARGO_MANIFEST_DIR"), Release::PREVIOUS);
+    let path = format!("{}/tests/released/{}.binpb", env!("CARGO_MANIFEST_DIR"), ReleaseVersion::PREVIOUS);
     let descriptors = std::fs::read(&path);
     assert!(descriptors.is_ok(), "{path} is missing: CONTRIBUTING.md, \"Release\"");
     let released = Interface::decode(&descriptors.unwrap());

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use toml::Spanned;
 
-use super::values::Checker;
-use super::{Unique, elastic, inner};
-use crate::raw::{self, Raw, Table, Word};
-use crate::reason::Reason;
-use crate::{AwsConfig, Routing, SourceDestCheck, VipConfig};
+use super::values::ConfigChecker;
+use super::{DuplicateDetector, elastic, inner};
+use crate::raw::{self, RawConfig, TomlString, TomlTable};
+use crate::reason::ConfigMistakeReason;
+use crate::{AwsConfig, RoutingMode, SourceDestCheck, VipConfig};
 use vipd_model::route::ROUTES_MAX;
 use vipd_model::{EniId, Name, RouteTableId, Vip};
 
-pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig> {
+pub(super) fn vip(c: &mut ConfigChecker, table: &TomlTable<raw::RawVipConfig>) -> Option<VipConfig> {
     let at = table.as_ref().map(Spanned::span);
     let raw = inner(table);
     let interface = interface(c, raw.map_or(&None, |v| &v.interface));
@@ -26,17 +26,17 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
     };
     let example = "[vip] with addresses = [\"192.168.77.10/32\"]";
     let elastic_ips = elastic::allocations(c, raw.map_or(&None, |v| &v.elastic_ips));
-    let choices = [Routing::Single, Routing::Zonal].map(|routing| (routing.into_str(), routing));
+    let choices = [RoutingMode::Single, RoutingMode::Zonal].map(|routing| (routing.into_str(), routing));
     let routing = c.choice("vip.routing", raw.map_or(&None, |v| &v.routing), "single, zonal", &choices);
     let list = raw.map_or(&None, |v| &v.addresses);
     if !raw.is_some_and(|v| is_filled(&v.elastic_ips)) {
         let list = c.required(list, "vip.addresses", example, at)?;
         if list.get_ref().is_empty() {
-            c.refuse(Reason::Empty { key: "vip.addresses" }, vec![(list.span(), "no VIP")]);
+            c.refuse(ConfigMistakeReason::Empty { key: "vip.addresses" }, vec![(list.span(), "no VIP")]);
             return None;
         }
     }
-    let mut seen = Unique::new("the VIP");
+    let mut seen = DuplicateDetector::new("the VIP");
     let mut addresses = Vec::new();
     for value in list.iter().flat_map(|list| list.get_ref()) {
         if let Some(vip) = c.parsed::<Vip>("vip.addresses", value) {
@@ -49,22 +49,22 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
 }
 
 /// Returns true unless the group uses only Elastic IPs.
-pub(super) fn has_overlay(raw: &Raw) -> bool {
+pub(super) fn has_overlay(raw: &RawConfig) -> bool {
     inner(&raw.vip).is_none_or(|vip| is_filled(&vip.addresses) || !is_filled(&vip.elastic_ips))
 }
 
-fn is_filled(list: &raw::Words) -> bool {
+fn is_filled(list: &raw::TomlStringList) -> bool {
     list.as_ref().is_some_and(|list| !list.get_ref().is_empty())
 }
 
 /// Checks the name of the interface. The limit is 15 bytes, because `IFNAMSIZ` (16) includes the terminating NUL. The
 /// kernel also rejects slashes, whitespace, and the names `.` and `..` (`dev_valid_name`).
-fn interface(c: &mut Checker, value: &Word) -> String {
+fn interface(c: &mut ConfigChecker, value: &TomlString) -> String {
     let Some(value) = value else { return "lo".to_owned() };
     let name = value.get_ref();
     let odd = |ch: char| ch == '/' || ch == ':' || ch.is_whitespace() || ch.is_control();
     if !(1..=15).contains(&name.len()) || name.contains(odd) || name == "." || name == ".." {
-        let reason = Reason::Interface { value: name.clone() };
+        let reason = ConfigMistakeReason::Interface { value: name.clone() };
         c.refuse(reason, vec![(value.span(), "this name")]);
     }
     name.clone()
@@ -80,12 +80,16 @@ pub fn region_of_zone(text: &str) -> Option<&str> {
     if rest.is_empty() { None } else { text.strip_suffix(rest) }
 }
 
-pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -> Option<AwsConfig> {
+pub(super) fn aws(
+    c: &mut ConfigChecker,
+    table: &TomlTable<raw::RawAwsConfig>,
+    has_overlay: bool,
+) -> Option<AwsConfig> {
     if has_overlay && table.is_none() {
-        c.refuse(Reason::NoRouteTables, vec![]);
+        c.refuse(ConfigMistakeReason::NoRouteTables, vec![]);
         return None;
     }
-    let defaults = raw::Aws::default();
+    let defaults = raw::RawAwsConfig::default();
     let raw = inner(table).unwrap_or(&defaults);
     let route_tables = route_tables(c, raw);
     let route_table_tag = raw.route_table_tag.as_ref().and_then(|v| tag(c, v));
@@ -94,24 +98,24 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
         let place =
             raw.route_table_tag.as_ref().map(Spanned::span).or(raw.route_tables.as_ref().map(Spanned::span));
         c.refuse(
-            Reason::TablesWithoutVip,
+            ConfigMistakeReason::TablesWithoutVip,
             place.map(|span| (span, "for which address?")).into_iter().collect(),
         );
     }
     if !has_tables && has_overlay {
         let place = raw.route_tables.as_ref().map(|list| (list.span(), "empty"));
         let place = place.or(table.as_ref().map(|t| (t.span(), "missing in this table")));
-        c.refuse(Reason::NoRouteTables, place.into_iter().collect());
+        c.refuse(ConfigMistakeReason::NoRouteTables, place.into_iter().collect());
     }
     let region: Option<Name> = raw.region.as_ref().and_then(|v| c.parsed("aws.region", v));
     if let (Some(value), None) = (&raw.region, &raw.endpoint_url)
         && let Some(region) = region_of_zone(value.get_ref())
     {
-        let reason = Reason::Zone { zone: value.get_ref().clone(), region: region.to_owned() };
+        let reason = ConfigMistakeReason::Zone { zone: value.get_ref().clone(), region: region.to_owned() };
         c.refuse(reason, vec![(value.span(), "this zone")]);
     }
     let endpoint_url = raw.endpoint_url.as_ref().and_then(|v| {
-        c.url(v, &["http://", "https://"], |value| Reason::NotUrl {
+        c.url(v, &["http://", "https://"], |value| ConfigMistakeReason::NotUrl {
             key: "aws.endpoint_url",
             value,
             wanted: "an http or https",
@@ -158,18 +162,18 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
 
 /// Checks that the number of routes (listed tables times VIPs) is within vipd's limit. Tables that are selected by tag
 /// are counted in `doctor::ec2` instead, because only EC2 knows how many there are.
-pub(super) fn routes(c: &mut Checker, raw: &Raw, vip: &VipConfig, aws: &AwsConfig) {
+pub(super) fn routes(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig, aws: &AwsConfig) {
     let (tables, vips) = (aws.route_tables.len(), vip.addresses.len());
     let max = ROUTES_MAX.saturating_sub(vip.elastic_ips.len());
     if tables * vips > max {
         let list = inner(&raw.aws).and_then(|aws| aws.route_tables.as_ref());
         let places = list.map(|list| (list.span(), "these, each with every VIP")).into_iter().collect();
-        c.refuse(Reason::TooManyRoutes { tables, vips, max }, places);
+        c.refuse(ConfigMistakeReason::TooManyRoutes { tables, vips, max }, places);
     }
 }
 
-fn route_tables(c: &mut Checker, raw: &raw::Aws) -> Vec<RouteTableId> {
-    let mut seen = Unique::new("the route table");
+fn route_tables(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> Vec<RouteTableId> {
+    let mut seen = DuplicateDetector::new("the route table");
     let mut tables = Vec::new();
     for value in raw.route_tables.iter().flat_map(|list| list.get_ref()) {
         if let Some(id) = c.parsed::<RouteTableId>("aws.route_tables", value) {
@@ -181,7 +185,7 @@ fn route_tables(c: &mut Checker, raw: &raw::Aws) -> Vec<RouteTableId> {
 }
 
 /// Checks `aws.table_zones`. Each key must be in `aws.route_tables`, unless tables are also found by a tag.
-fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option<Name>> {
+fn table_zones(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> BTreeMap<RouteTableId, Option<Name>> {
     let is_listed = |table: &Spanned<String>| {
         raw.route_tables.iter().flat_map(|list| list.get_ref()).any(|id| id.get_ref() == table.get_ref())
     };
@@ -192,7 +196,7 @@ fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option
         let (Some(id), Some(name)) = (id, name) else { continue };
         if !is_listed(table) && raw.route_table_tag.is_none() {
             c.refuse(
-                Reason::ZoneOfUnlistedTable { table: id.to_string() },
+                ConfigMistakeReason::ZoneOfUnlistedTable { table: id.to_string() },
                 vec![(table.span(), "this table")],
             );
         }
@@ -203,19 +207,19 @@ fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option
 
 /// Parses `KEY=VALUE`, splitting at the first equals sign. The key may contain colons (`vipd:cluster`), and the value
 /// may contain any character.
-fn tag(c: &mut Checker, value: &Spanned<String>) -> Option<(String, String)> {
+fn tag(c: &mut ConfigChecker, value: &Spanned<String>) -> Option<(String, String)> {
     // EC2 limits the length of a tag's key and value, counted in characters (EC2 User Guide, "Tag restrictions").
     let fits = |k: &str, v: &str| (1..=128).contains(&k.chars().count()) && v.chars().count() <= 256;
     let tag = value.get_ref().split_once('=').filter(|(k, v)| fits(k, v));
     if tag.is_none() {
-        let reason = Reason::Tag { value: value.get_ref().clone() };
+        let reason = ConfigMistakeReason::Tag { value: value.get_ref().clone() };
         c.refuse(reason, vec![(value.span(), "not KEY=VALUE")]);
     }
     tag.map(|(k, v)| (k.to_owned(), v.to_owned()))
 }
 
 /// Checks that `value` has the form `arn:PARTITION:iam::ACCOUNT:role/NAME`.
-fn role_arn(c: &mut Checker, value: &Spanned<String>) -> Option<String> {
+fn role_arn(c: &mut ConfigChecker, value: &Spanned<String>) -> Option<String> {
     let text = value.get_ref();
     let parts: Vec<&str> = text.splitn(6, ':').collect();
     let role = match parts.as_slice() {
@@ -228,24 +232,24 @@ fn role_arn(c: &mut Checker, value: &Spanned<String>) -> Option<String> {
         _ => false,
     };
     if !role {
-        let reason = Reason::RoleArn { value: text.clone() };
+        let reason = ConfigMistakeReason::RoleArn { value: text.clone() };
         c.refuse(reason, vec![(value.span(), "not a role")]);
     }
     role.then(|| text.clone())
 }
 
 /// Checks the external id against the format that STS accepts (AssumeRole, ExternalId).
-fn external_id(c: &mut Checker, raw: &raw::Aws) -> Option<String> {
+fn external_id(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> Option<String> {
     let value = raw.assume_role_external_id.as_ref()?;
     let text = value.get_ref();
     let fits = |ch: char| ch.is_ascii_alphanumeric() || "_+=,.@:/-".contains(ch);
     if !(2..=1224).contains(&text.len()) || !text.chars().all(fits) {
-        let reason = Reason::ExternalId { value: text.clone() };
+        let reason = ConfigMistakeReason::ExternalId { value: text.clone() };
         c.refuse(reason, vec![(value.span(), "this id")]);
         return None;
     }
     if raw.assume_role_arn.is_none() {
-        c.refuse(Reason::ExternalIdAlone, vec![(value.span(), "for which role?")]);
+        c.refuse(ConfigMistakeReason::ExternalIdAlone, vec![(value.span(), "for which role?")]);
     }
     Some(text.clone())
 }

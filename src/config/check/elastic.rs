@@ -2,20 +2,23 @@
 
 use std::net::Ipv4Addr;
 
-use super::values::Checker;
-use super::{Unique, inner};
+use super::values::ConfigChecker;
+use super::{DuplicateDetector, inner};
 use crate::VipConfig;
-use crate::raw::{Raw, Words};
-use crate::reason::Reason;
+use crate::raw::{RawConfig, TomlStringList};
+use crate::reason::ConfigMistakeReason;
 use vipd_model::AllocationId;
 use vipd_model::route::ELASTIC_IPS_MAX;
 
-pub(super) fn allocations(c: &mut Checker, list: &Words) -> Vec<AllocationId> {
+pub(super) fn allocations(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<AllocationId> {
     let Some(list) = list else { return Vec::new() };
     if list.get_ref().len() > ELASTIC_IPS_MAX {
-        c.refuse(Reason::TooManyElasticIps { max: ELASTIC_IPS_MAX }, vec![(list.span(), "too many")]);
+        c.refuse(
+            ConfigMistakeReason::TooManyElasticIps { max: ELASTIC_IPS_MAX },
+            vec![(list.span(), "too many")],
+        );
     }
-    let mut seen = Unique::new("the Elastic IP");
+    let mut seen = DuplicateDetector::new("the Elastic IP");
     let mut allocations = Vec::new();
     for value in list.get_ref() {
         if let Some(id) = c.parsed::<AllocationId>("vip.elastic_ips", value) {
@@ -26,8 +29,8 @@ pub(super) fn allocations(c: &mut Checker, list: &Words) -> Vec<AllocationId> {
     allocations
 }
 
-pub(super) fn private_ips(c: &mut Checker, list: &Words) -> Vec<Ipv4Addr> {
-    let mut seen = Unique::new("the private address");
+pub(super) fn private_ips(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<Ipv4Addr> {
+    let mut seen = DuplicateDetector::new("the private address");
     let mut addresses = Vec::new();
     for value in list.iter().flat_map(|list| list.get_ref()) {
         match value.get_ref().parse::<Ipv4Addr>() {
@@ -37,7 +40,7 @@ pub(super) fn private_ips(c: &mut Checker, list: &Words) -> Vec<Ipv4Addr> {
             }
             Err(_) => {
                 c.refuse(
-                    Reason::PrivateIp { value: value.get_ref().clone() },
+                    ConfigMistakeReason::PrivateIp { value: value.get_ref().clone() },
                     vec![(value.span(), "this address")],
                 );
             }
@@ -48,10 +51,13 @@ pub(super) fn private_ips(c: &mut Checker, list: &Words) -> Vec<Ipv4Addr> {
 
 /// Checks that `aws.private_ips`, if set, has one address per Elastic IP. They must also be secondary addresses of the
 /// host's interface, but that can be checked only at run time.
-pub(super) fn enough_private_ips(c: &mut Checker, raw: &Raw, vip: &VipConfig) {
+pub(super) fn enough_private_ips(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig) {
     let Some(list) = inner(&raw.aws).and_then(|aws| aws.private_ips.as_ref()) else { return };
     let (private_ips, elastic_ips) = (list.get_ref().len(), vip.elastic_ips.len());
     if private_ips > 0 && private_ips != elastic_ips {
-        c.refuse(Reason::PrivateIpCount { private_ips, elastic_ips }, vec![(list.span(), "these addresses")]);
+        c.refuse(
+            ConfigMistakeReason::PrivateIpCount { private_ips, elastic_ips },
+            vec![(list.span(), "these addresses")],
+        );
     }
 }

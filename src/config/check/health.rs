@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use toml::Spanned;
 
-use super::Unique;
-use super::values::Checker;
+use super::DuplicateDetector;
+use super::values::ConfigChecker;
 use crate::raw;
-use crate::reason::Reason;
-use crate::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS, VipConfig};
+use crate::reason::ConfigMistakeReason;
+use crate::{CHECK_USER, ExternalCheckConfig, HealthConfig, MAX_CHECKS, VipConfig};
 use vipd_model::REQUIRED_BACKENDS_MAX;
 
 /// The default interval and timeout. The median time to detect a frozen HAProxy is half an interval plus two timeouts:
@@ -32,8 +32,8 @@ const MAX_EXTERNAL_MS: u64 = 86_400_000;
 
 /// Checks `[health]`. `has_socket` is true if vipd has a socket on which external checks can report their results.
 pub(super) fn health(
-    c: &mut Checker,
-    health: Option<&raw::Health>,
+    c: &mut ConfigChecker,
+    health: Option<&raw::RawHealthConfig>,
     has_socket: bool,
     vip: Option<&VipConfig>,
 ) -> HealthConfig {
@@ -54,7 +54,7 @@ pub(super) fn health(
         required_backends: health.map_or_default(|h| required_backends(c, h)),
         are_backends_given: health.is_some_and(|h| h.required_backends.is_some()),
         http: http.and_then(|v| {
-            c.url(v, &["http://"], |value| Reason::NotUrl {
+            c.url(v, &["http://"], |value| ConfigMistakeReason::NotUrl {
                 key: "health.http",
                 value,
                 wanted: "a plain http",
@@ -74,19 +74,19 @@ pub(super) fn health(
 }
 
 /// Validates a `rise` or `fall` count.
-fn count(c: &mut Checker, key: &'static str, value: &raw::Number) -> u32 {
+fn count(c: &mut ConfigChecker, key: &'static str, value: &raw::TomlInteger) -> u32 {
     u32::try_from(c.number(key, value, 2, 1..=100)).unwrap_or(2)
 }
 
-fn tcp(c: &mut Checker, health: &raw::Health) -> Vec<String> {
+fn tcp(c: &mut ConfigChecker, health: &raw::RawHealthConfig) -> Vec<String> {
     let given = health.tcp_addresses();
     if let Some(tcp) = &health.tcp
         && given.is_empty()
     {
-        c.refuse(Reason::Empty { key: "health.tcp" }, vec![(tcp.span(), "empty")]);
+        c.refuse(ConfigMistakeReason::Empty { key: "health.tcp" }, vec![(tcp.span(), "empty")]);
     }
     refuse_excess(c, "health.tcp", given.iter());
-    let mut unique = Unique::new("the address");
+    let mut unique = DuplicateDetector::new("the address");
     let mut addresses = Vec::new();
     for value in given {
         if let Some(address) = c.local_host_port("health.tcp", &value) {
@@ -97,55 +97,72 @@ fn tcp(c: &mut Checker, health: &raw::Health) -> Vec<String> {
     addresses
 }
 
-fn service_ports(c: &mut Checker, health: &raw::Health) -> BTreeSet<u16> {
+fn service_ports(c: &mut ConfigChecker, health: &raw::RawHealthConfig) -> BTreeSet<u16> {
     const KEY: &str = "health.service_ports";
     let Some(given) = &health.service_ports else { return BTreeSet::new() };
     if given.get_ref().is_empty() {
-        c.refuse(Reason::Empty { key: KEY }, vec![(given.span(), "empty")]);
+        c.refuse(ConfigMistakeReason::Empty { key: KEY }, vec![(given.span(), "empty")]);
     }
     let port =
         |value: &Spanned<i64>| c.number(KEY, &Some(value.clone()), 1, 1..=u16::MAX.into()).try_into().ok();
     given.get_ref().iter().filter_map(port).collect()
 }
 
-fn required_backends(c: &mut Checker, health: &raw::Health) -> BTreeSet<String> {
+fn required_backends(c: &mut ConfigChecker, health: &raw::RawHealthConfig) -> BTreeSet<String> {
     let names = health.required_backends.as_ref().map_or_default(|given| given.get_ref().as_slice());
     if let Some(excess) = names.get(REQUIRED_BACKENDS_MAX) {
         c.refuse(
-            Reason::TooManyBackends { max: REQUIRED_BACKENDS_MAX },
+            ConfigMistakeReason::TooManyBackends { max: REQUIRED_BACKENDS_MAX },
             vec![(excess.span(), "one too many")],
         );
     }
     // HAProxy allows the same characters in the name of a proxy (configuration manual, section 4).
     for name in names.iter().filter(|name| !is_word(name.get_ref(), 100, &['-', '_', '.', ':'])) {
-        c.refuse(Reason::BackendName { value: name.get_ref().clone() }, vec![(name.span(), "this name")]);
+        c.refuse(
+            ConfigMistakeReason::BackendName { value: name.get_ref().clone() },
+            vec![(name.span(), "this name")],
+        );
     }
     names.iter().map(|name| name.get_ref().clone()).collect()
 }
 
-fn external_checks(c: &mut Checker, health: &raw::Health, has_socket: bool) -> Vec<ExternalCheck> {
+fn external_checks(
+    c: &mut ConfigChecker,
+    health: &raw::RawHealthConfig,
+    has_socket: bool,
+) -> Vec<ExternalCheckConfig> {
     if let Some(name) = health.checks.keys().next()
         && !has_socket
     {
-        c.refuse(Reason::CheckWithoutSocket, vec![(name.span(), "this check")]);
+        c.refuse(ConfigMistakeReason::CheckWithoutSocket, vec![(name.span(), "this check")]);
     }
     refuse_excess(c, "health.checks", health.checks.keys());
     health.checks.iter().map(|(name, check)| external_check(c, name, check)).collect()
 }
 
-fn external_check(c: &mut Checker, name: &Spanned<String>, check: &raw::ExternalCheck) -> ExternalCheck {
+fn external_check(
+    c: &mut ConfigChecker,
+    name: &Spanned<String>,
+    check: &raw::RawCheckConfig,
+) -> ExternalCheckConfig {
     if !is_word(name.get_ref(), 63, &['_', '-']) {
-        c.refuse(Reason::CheckName { value: name.get_ref().clone() }, vec![(name.span(), "this name")]);
+        c.refuse(
+            ConfigMistakeReason::CheckName { value: name.get_ref().clone() },
+            vec![(name.span(), "this name")],
+        );
     }
     if let Some(user) = &check.user
         && !is_word(user.get_ref(), 32, &['_', '-', '.'])
     {
-        c.refuse(Reason::CheckUser { value: user.get_ref().clone() }, vec![(user.span(), "this user")]);
+        c.refuse(
+            ConfigMistakeReason::CheckUser { value: user.get_ref().clone() },
+            vec![(user.span(), "this user")],
+        );
     }
     // Require at least 10 ms. With a shorter interval, `vipctl check` would spend all its time starting processes.
     let mut time =
         |key, value, default| Duration::from_millis(c.number(key, value, default, 10..=MAX_EXTERNAL_MS));
-    ExternalCheck {
+    ExternalCheckConfig {
         name: name.get_ref().clone(),
         user: check.user.as_ref().map_or(CHECK_USER, |user| user.get_ref()).to_owned(),
         interval: time("health.checks.NAME.interval_ms", &check.interval_ms, EXTERNAL_INTERVAL_MS),
@@ -160,8 +177,15 @@ fn is_word(text: &str, max: usize, signs: &[char]) -> bool {
     (1..=max).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(&c))
 }
 
-fn refuse_excess<'a>(c: &mut Checker, key: &'static str, mut all: impl Iterator<Item = &'a Spanned<String>>) {
+fn refuse_excess<'a>(
+    c: &mut ConfigChecker,
+    key: &'static str,
+    mut all: impl Iterator<Item = &'a Spanned<String>>,
+) {
     if let Some(excess) = all.nth(MAX_CHECKS) {
-        c.refuse(Reason::TooManyChecks { key, max: MAX_CHECKS }, vec![(excess.span(), "one too many")]);
+        c.refuse(
+            ConfigMistakeReason::TooManyChecks { key, max: MAX_CHECKS },
+            vec![(excess.span(), "one too many")],
+        );
     }
 }

@@ -5,15 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::raw::{Raw, Table};
-use super::reason::Reason;
-use super::report::{ConfigError, Text};
+use super::raw::{RawConfig, TomlTable};
+use super::reason::ConfigMistakeReason;
+use super::report::{ConfigError, ConfigText};
 use super::{
-    Config, Environment, Host, MEMBER_ENV, Member, OnQuorumLoss, OnUnreachable, Policy, Routing, VipConfig,
+    Config, ConfigTargetHost, EnvironmentSettings, MEMBER_ENV, MemberDescription, PolicyConfig,
+    QuorumLossPolicy, RoutingMode, UnreachablePortPolicy, VipConfig,
 };
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
-use values::Checker;
+use values::ConfigChecker;
 pub use values::{check_socket_beside, reachable_address};
 use vipd_model::{Name, USUAL_PRIORITY, Vip};
 use vipd_runtime::HostPort;
@@ -28,13 +29,13 @@ mod values;
 /// Validates `raw`, and returns either a [`Config`] or all mistakes found. `VIPD_MEMBER` takes precedence over the
 /// file's `member`.
 pub(super) fn check(
-    raw: &Raw,
-    text: Text,
-    environment: Environment,
-    host: Host,
+    raw: &RawConfig,
+    text: ConfigText,
+    environment: EnvironmentSettings,
+    host: ConfigTargetHost,
 ) -> Result<Config, ConfigError> {
     let is_set_up_by_init = text.as_str().starts_with(crate::bundle::SIGNATURE);
-    let mut c = Checker::new(text);
+    let mut c = ConfigChecker::new(text);
     let config = assemble(&mut c, raw, environment, host, is_set_up_by_init);
     match (config, c.into_mistakes()) {
         (Some(config), mistakes) if mistakes.is_empty() => Ok(config),
@@ -44,13 +45,13 @@ pub(super) fn check(
 
 /// Runs every check, even if an earlier one has failed.
 fn assemble(
-    c: &mut Checker,
-    raw: &Raw,
-    environment: Environment,
-    host: Host,
+    c: &mut ConfigChecker,
+    raw: &RawConfig,
+    environment: EnvironmentSettings,
+    host: ConfigTargetHost,
     is_set_up_by_init: bool,
 ) -> Option<Config> {
-    let Environment { member: env_member, state, runtime } = environment;
+    let EnvironmentSettings { member: env_member, state, runtime } = environment;
     let cluster = c.required(&raw.cluster, "cluster", "cluster = \"edge\"", None);
     let cluster: Option<Name> = cluster.and_then(|v| c.parsed("cluster", v));
     let data_dir = c.path("data_dir", &raw.data_dir);
@@ -104,39 +105,39 @@ fn assemble(
     })
 }
 
-pub(super) fn inner<T>(table: &Table<T>) -> Option<&T> {
+pub(super) fn inner<T>(table: &TomlTable<T>) -> Option<&T> {
     table.as_ref().map(toml::Spanned::get_ref)
 }
 
 /// Rejects duplicate values. The error points at both occurrences.
-struct Unique {
+struct DuplicateDetector {
     what: &'static str,
     seen: BTreeMap<String, Range<usize>>,
 }
 
-impl Unique {
+impl DuplicateDetector {
     fn new(what: &'static str) -> Self {
         Self { what, seen: BTreeMap::new() }
     }
 
-    fn add(&mut self, c: &mut Checker, value: String, span: Range<usize>) {
+    fn add(&mut self, c: &mut ConfigChecker, value: String, span: Range<usize>) {
         if let Some(first) = self.seen.get(&value) {
             let places = vec![(span, "here again"), (first.clone(), "first here")];
-            c.refuse(Reason::Twice { what: self.what, value }, places);
+            c.refuse(ConfigMistakeReason::Twice { what: self.what, value }, places);
         } else {
             self.seen.insert(value, span);
         }
     }
 }
 
-fn members(c: &mut Checker, raw: &Raw) -> Option<Vec<Member>> {
+fn members(c: &mut ConfigChecker, raw: &RawConfig) -> Option<Vec<MemberDescription>> {
     const EXAMPLE: &str = "[[members]] with name = \"az-a\" and peer = \"10.0.1.10:7400\"";
     if raw.members.is_empty() {
-        c.refuse(Reason::Missing { key: "[[members]]", example: EXAMPLE }, vec![]);
+        c.refuse(ConfigMistakeReason::Missing { key: "[[members]]", example: EXAMPLE }, vec![]);
         return None;
     }
-    let mut names = Unique::new("the member name");
-    let mut peers = Unique::new("the peer address");
+    let mut names = DuplicateDetector::new("the member name");
+    let mut peers = DuplicateDetector::new("the peer address");
     let mut members = Vec::new();
     for entry in &raw.members {
         let m = entry.get_ref();
@@ -156,7 +157,7 @@ fn members(c: &mut Checker, raw: &Raw) -> Option<Vec<Member>> {
         let zone: Option<Name> = m.zone.as_ref().and_then(|v| c.parsed("members.zone", v));
         let priority = c.number("members.priority", &m.priority, u64::from(USUAL_PRIORITY), 0..=1000);
         if let (Some(name), Some(peer)) = (name, peer) {
-            members.push(Member {
+            members.push(MemberDescription {
                 name,
                 peer,
                 admin,
@@ -167,22 +168,25 @@ fn members(c: &mut Checker, raw: &Raw) -> Option<Vec<Member>> {
         }
     }
     if let Some(beyond) = raw.members.get(vipd_model::MEMBERS_MAX) {
-        c.refuse(Reason::TooManyMembers(raw.members.len()), vec![(beyond.span(), "one too many")]);
+        c.refuse(
+            ConfigMistakeReason::TooManyMembers(raw.members.len()),
+            vec![(beyond.span(), "one too many")],
+        );
     }
     let witnesses = raw.members.iter().filter_map(|m| m.get_ref().witness.as_ref());
     let witnesses: Vec<_> = witnesses.filter(|w| *w.get_ref()).map(|w| (w.span(), "witness")).collect();
     if witnesses.len() == raw.members.len() {
-        c.refuse(Reason::OnlyWitnesses, witnesses);
+        c.refuse(ConfigMistakeReason::OnlyWitnesses, witnesses);
     }
     Some(members)
 }
 
-fn this_member(c: &mut Checker, raw: &Raw, env_member: Option<String>) -> Option<Name> {
+fn this_member(c: &mut ConfigChecker, raw: &RawConfig, env_member: Option<String>) -> Option<Name> {
     let (name, places) = if let Some(name) = env_member {
         match name.parse::<Name>() {
             Ok(name) => (name, vec![]),
             Err(source) => {
-                c.refuse(Reason::Parse { key: MEMBER_ENV, source }, vec![]);
+                c.refuse(ConfigMistakeReason::Parse { key: MEMBER_ENV, source }, vec![]);
                 return None;
             }
         }
@@ -195,20 +199,20 @@ fn this_member(c: &mut Checker, raw: &Raw, env_member: Option<String>) -> Option
     let names: Vec<&str> = names.map(|n| n.get_ref().as_str()).collect();
     // If `[[members]]` has no names at all, that mistake has already been reported. Do not add a second one.
     if !names.is_empty() && !names.contains(&name.as_str()) {
-        let reason = Reason::NotAMember { member: name.to_string(), names: names.join(", ") };
+        let reason = ConfigMistakeReason::NotAMember { member: name.to_string(), names: names.join(", ") };
         c.refuse(reason, places);
         return None;
     }
     Some(name)
 }
 
-struct Listens {
+struct ListenAddresses {
     peer: Option<SocketAddr>,
     admin: Option<SocketAddr>,
     metrics: Option<SocketAddr>,
 }
 
-fn listens(c: &mut Checker, raw: &Raw) -> Listens {
+fn listens(c: &mut ConfigChecker, raw: &RawConfig) -> ListenAddresses {
     let at = raw.peer.as_ref().map(toml::Spanned::span);
     let listen = inner(&raw.peer).map_or(&None, |p| &p.listen);
     let peer = c.required(listen, "peer.listen", "[peer] with listen = \"10.0.1.10:7400\"", at);
@@ -224,12 +228,12 @@ fn listens(c: &mut Checker, raw: &Raw) -> Listens {
         if let Some((first, _, there)) = seen.iter().find(|(_, other, _)| clash(*other, address)) {
             let places = vec![(value.span(), "cannot listen here too"), (there.clone(), "taken")];
             let value = value.get_ref().clone();
-            c.refuse(Reason::SharedListen { first, second: key, value }, places);
+            c.refuse(ConfigMistakeReason::SharedListen { first, second: key, value }, places);
         }
         seen.push((key, address, value.span()));
         Some(address)
     });
-    Listens { peer, admin, metrics }
+    ListenAddresses { peer, admin, metrics }
 }
 
 /// Returns true if binding both `a` and `b` would fail with EADDRINUSE. Port 0 never clashes, because the kernel picks
@@ -239,7 +243,7 @@ fn clash(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || everywhere)
 }
 
-fn admin_socket(c: &mut Checker, raw: &Raw, runtime: &Path) -> Option<PathBuf> {
+fn admin_socket(c: &mut ConfigChecker, raw: &RawConfig, runtime: &Path) -> Option<PathBuf> {
     match inner(&raw.admin).and_then(|admin| admin.socket.as_ref()) {
         None => Some(runtime.join("admin.sock")),
         // An empty path means that there is no socket.
@@ -252,50 +256,54 @@ fn admin_socket(c: &mut Checker, raw: &Raw, runtime: &Path) -> Option<PathBuf> {
     }
 }
 
-fn policy(c: &mut Checker, raw: &Raw) -> Policy {
+fn policy(c: &mut ConfigChecker, raw: &RawConfig) -> PolicyConfig {
     let policy = inner(&raw.policy);
-    let choices = [("hold", OnQuorumLoss::Hold), ("release", OnQuorumLoss::Release)];
+    let choices = [("hold", QuorumLossPolicy::Hold), ("release", QuorumLossPolicy::Release)];
     let on_quorum_loss = policy.map_or(&None, |p| &p.on_quorum_loss);
     // Allow at most one day. An operator can use `vipctl pause` to keep the VIP in place for longer.
     let min_hold = policy.map_or(&None, |p| &p.min_hold_s);
     let min_hold = c.number("policy.min_hold_s", min_hold, 10, 0..=86_400);
-    let reactions =
-        [("move", OnUnreachable::Move), ("report", OnUnreachable::Report), ("off", OnUnreachable::Off)];
+    let reactions = [
+        ("move", UnreachablePortPolicy::Move),
+        ("report", UnreachablePortPolicy::Report),
+        ("off", UnreachablePortPolicy::Off),
+    ];
     let on_unreachable = policy.map_or(&None, |p| &p.on_unreachable);
     // Allow at most one minute, so that the wait fits within the systemd unit's `TimeoutStopSec`.
     let shutdown_wait =
         c.number("policy.shutdown_wait_s", policy.map_or(&None, |p| &p.shutdown_wait_s), 30, 0..=60);
-    Policy {
+    PolicyConfig {
         on_unreachable: c
             .choice("policy.on_unreachable", on_unreachable, "move, report, off", &reactions)
-            .unwrap_or(OnUnreachable::Move),
+            .unwrap_or(UnreachablePortPolicy::Move),
         shutdown_wait: std::time::Duration::from_secs(shutdown_wait),
         on_quorum_loss: c
             .choice("policy.on_quorum_loss", on_quorum_loss, "hold, release", &choices)
-            .unwrap_or(OnQuorumLoss::Hold),
+            .unwrap_or(QuorumLossPolicy::Hold),
         failback: policy.and_then(|p| p.failback.as_ref()).is_some_and(|f| *f.get_ref()),
         min_hold: std::time::Duration::from_secs(min_hold),
     }
 }
 
-fn zonal_holds(c: &mut Checker, raw: &Raw, vip: Option<&VipConfig>, policy: Policy) {
-    if vip.is_some_and(|vip| vip.routing == Routing::Zonal) && policy.on_quorum_loss == OnQuorumLoss::Release
+fn zonal_holds(c: &mut ConfigChecker, raw: &RawConfig, vip: Option<&VipConfig>, policy: PolicyConfig) {
+    if vip.is_some_and(|vip| vip.routing == RoutingMode::Zonal)
+        && policy.on_quorum_loss == QuorumLossPolicy::Release
     {
         let place = inner(&raw.policy).and_then(|policy| policy.on_quorum_loss.as_ref());
         c.refuse(
-            Reason::ZonalRelease,
+            ConfigMistakeReason::ZonalRelease,
             place.map(|value| (value.span(), "not with zonal routing")).into_iter().collect(),
         );
     }
 }
 
-fn log_filter(c: &mut Checker, raw: &Raw) -> Option<String> {
+fn log_filter(c: &mut ConfigChecker, raw: &RawConfig) -> Option<String> {
     let filter = inner(&raw.log)?.filter.as_ref()?;
     match super::log_filter(filter.get_ref()) {
         Ok(understood) => understood,
         Err(source) => {
             let value = filter.get_ref().clone();
-            c.refuse(Reason::LogFilter { value, source }, vec![(filter.span(), "this filter")]);
+            c.refuse(ConfigMistakeReason::LogFilter { value, source }, vec![(filter.span(), "this filter")]);
             None
         }
     }
@@ -303,14 +311,14 @@ fn log_filter(c: &mut Checker, raw: &Raw) -> Option<String> {
 
 /// Rejects a VIP in settings that must refer to one particular member. A connection to the VIP from a standby would
 /// either fail or reach the owner. For example, a standby's health check of the VIP would test the owner's HAProxy.
-fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
+fn not_on_a_vip(c: &mut ConfigChecker, raw: &RawConfig, vips: &[Vip]) {
     let mut places = vec![
         ("peer.listen", inner(&raw.peer).and_then(|t| t.listen.as_ref())),
         ("admin.listen", inner(&raw.admin).and_then(|t| t.listen.as_ref())),
         ("metrics.listen", inner(&raw.metrics).and_then(|t| t.listen.as_ref())),
         ("health.http", inner(&raw.health).and_then(|t| t.http.as_ref())),
     ];
-    let tcp = inner(&raw.health).map_or_default(super::raw::Health::tcp_addresses);
+    let tcp = inner(&raw.health).map_or_default(super::raw::RawHealthConfig::tcp_addresses);
     places.extend(tcp.iter().map(|address| ("health.tcp", Some(address))));
     for member in &raw.members {
         places.push(("members.peer", member.get_ref().peer.as_ref()));
@@ -322,7 +330,7 @@ fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
         let Some(address) = HostPort::of_url(text).or_else(|| HostPort::parse(text)) else { continue };
         let ip = address.host.parse::<IpAddr>();
         if let Some(vip) = vips.iter().find(|vip| ip == Ok(vip.ip())) {
-            let reason = Reason::OnTheVip { key, value: text.clone(), vip: vip.to_string() };
+            let reason = ConfigMistakeReason::OnTheVip { key, value: text.clone(), vip: vip.to_string() };
             c.refuse(reason, vec![(value.span(), "this is the VIP")]);
         }
     }

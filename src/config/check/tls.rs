@@ -8,21 +8,25 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 
 use super::inner;
-use super::values::Checker;
-use crate::raw::{self, Table, Word};
-use crate::reason::Reason;
-use crate::{Host, Tls};
+use super::values::ConfigChecker;
+use crate::raw::{self, TomlString, TomlTable};
+use crate::reason::ConfigMistakeReason;
+use crate::{ConfigTargetHost, TlsConfig};
 
-pub(super) fn tls(c: &mut Checker, table: &Table<raw::Tls>, host: Host) -> Option<Tls> {
+pub(super) fn tls(
+    c: &mut ConfigChecker,
+    table: &TomlTable<raw::RawTlsConfig>,
+    host: ConfigTargetHost,
+) -> Option<TlsConfig> {
     let at = table.as_ref().map(Spanned::span);
     let raw = inner(table);
     if raw.and_then(|t| t.insecure.as_ref()).is_some_and(|v| *v.get_ref()) {
         // Discard any configured paths, so that the TLS files do not appear to be in use.
-        return Some(Tls { ca: None, cert: None, key: None, crl: None, insecure: true });
+        return Some(TlsConfig { ca: None, cert: None, key: None, crl: None, insecure: true });
     }
     let Some(raw) = raw.filter(|t| t.ca.is_some() || t.cert.is_some() || t.key.is_some()) else {
         let places = at.map(|span| (span, "neither files nor insecure = true"));
-        c.refuse(Reason::NoTls, places.into_iter().collect());
+        c.refuse(ConfigMistakeReason::NoTls, places.into_iter().collect());
         return None;
     };
     let keys = [
@@ -38,29 +42,34 @@ pub(super) fn tls(c: &mut Checker, table: &Table<raw::Tls>, host: Host) -> Optio
         Some(_) => Some(file(c, "tls.crl", &raw.crl, host)?),
         None => None,
     };
-    if let (Host::This, Some(path), Some(value)) = (host, &key, &raw.key) {
+    if let (ConfigTargetHost::This, Some(path), Some(value)) = (host, &key, &raw.key) {
         private(c, path, value);
     }
-    Some(Tls { ca: Some(ca?), cert: Some(cert?), key: Some(key?), crl, insecure: false })
+    Some(TlsConfig { ca: Some(ca?), cert: Some(cert?), key: Some(key?), crl, insecure: false })
 }
 
-fn file(c: &mut Checker, key: &'static str, value: &Word, host: Host) -> Option<PathBuf> {
+fn file(
+    c: &mut ConfigChecker,
+    key: &'static str,
+    value: &TomlString,
+    host: ConfigTargetHost,
+) -> Option<PathBuf> {
     match host {
-        Host::This => readable(c, key, value),
-        Host::Another => c.path(key, value),
+        ConfigTargetHost::This => readable(c, key, value),
+        ConfigTargetHost::Another => c.path(key, value),
     }
 }
 
 /// Accepts a file if this process can read a byte from it. Checking the mode is not enough, because access also depends
 /// on the user.
-fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf> {
+fn readable(c: &mut ConfigChecker, key: &'static str, value: &TomlString) -> Option<PathBuf> {
     let path = c.path(key, value)?;
     let place = value.as_ref().map(|v| (v.span(), "this file")).into_iter().collect();
     let shown = path.display().to_string();
     match std::fs::metadata(&path) {
         // Reject anything but a regular file before opening it, because opening a FIFO could block forever.
         Ok(meta) if !meta.is_file() => {
-            c.refuse(Reason::TlsNotAFile { key, path: shown }, place);
+            c.refuse(ConfigMistakeReason::TlsNotAFile { key, path: shown }, place);
             return None;
         }
         Ok(_) | Err(_) => {}
@@ -71,7 +80,7 @@ fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf>
         _ => Ok(()),
     });
     if let Err(source) = read {
-        c.refuse(Reason::TlsFile { key, path: shown, source }, place);
+        c.refuse(ConfigMistakeReason::TlsFile { key, path: shown, source }, place);
         return None;
     }
     Some(path)
@@ -91,10 +100,10 @@ pub fn key_exposure(mode: u32) -> Option<&'static str> {
     }
 }
 
-fn private(c: &mut Checker, path: &Path, value: &Spanned<String>) {
+fn private(c: &mut ConfigChecker, path: &Path, value: &Spanned<String>) {
     let Ok(meta) = std::fs::metadata(path) else { return };
     let mode = meta.permissions().mode() & 0o7777;
     let Some(who) = key_exposure(mode) else { return };
-    let reason = Reason::TlsKeyMode { path: path.display().to_string(), mode, who };
+    let reason = ConfigMistakeReason::TlsKeyMode { path: path.display().to_string(), mode, who };
     c.refuse(reason, vec![(value.span(), "this key")]);
 }

@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use toml::Spanned;
 
-use crate::raw::{Number, Word};
-use crate::reason::Reason;
-use crate::report::{Mistake, Place, Text};
+use crate::raw::{TomlInteger, TomlString};
+use crate::reason::ConfigMistakeReason;
+use crate::report::{ConfigMistake, ConfigText, ErrorSpan};
 use vipd_model::ParseError;
 use vipd_runtime::HostPort;
 
@@ -17,23 +17,23 @@ use vipd_runtime::HostPort;
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Validates values and collects the errors.
-pub(super) struct Checker {
-    text: Text,
-    mistakes: Vec<Mistake>,
+pub(super) struct ConfigChecker {
+    text: ConfigText,
+    mistakes: Vec<ConfigMistake>,
 }
 
-impl Checker {
-    pub(super) fn new(text: Text) -> Self {
+impl ConfigChecker {
+    pub(super) fn new(text: ConfigText) -> Self {
         Self { text, mistakes: Vec::new() }
     }
 
-    pub(super) fn into_mistakes(self) -> Vec<Mistake> {
+    pub(super) fn into_mistakes(self) -> Vec<ConfigMistake> {
         self.mistakes
     }
 
     /// Records a mistake. `places` are the spans to highlight, starting with the invalid value.
-    pub(super) fn refuse(&mut self, reason: Reason, places: Vec<Place>) {
-        self.mistakes.push(Mistake::new(&self.text, reason, places));
+    pub(super) fn refuse(&mut self, reason: ConfigMistakeReason, places: Vec<ErrorSpan>) {
+        self.mistakes.push(ConfigMistake::new(&self.text, reason, places));
     }
 
     /// Returns `value`, or records a mistake if it is missing. The mistake points at `within`, the span of the
@@ -47,7 +47,7 @@ impl Checker {
     ) -> Option<&'a Spanned<T>> {
         if value.is_none() {
             let places = within.map(|span| (span, "missing in this table")).into_iter().collect();
-            self.refuse(Reason::Missing { key, example }, places);
+            self.refuse(ConfigMistakeReason::Missing { key, example }, places);
         }
         value.as_ref()
     }
@@ -60,7 +60,7 @@ impl Checker {
         match value.get_ref().parse() {
             Ok(parsed) => Some(parsed),
             Err(source) => {
-                self.refuse(Reason::Parse { key, source }, vec![(value.span(), "this value")]);
+                self.refuse(ConfigMistakeReason::Parse { key, source }, vec![(value.span(), "this value")]);
                 None
             }
         }
@@ -71,7 +71,7 @@ impl Checker {
     pub(super) fn number(
         &mut self,
         key: &'static str,
-        value: &Number,
+        value: &TomlInteger,
         default: u64,
         range: RangeInclusive<u64>,
     ) -> u64 {
@@ -82,7 +82,8 @@ impl Checker {
         {
             return number;
         }
-        let reason = Reason::Range { key, value: number, min: *range.start(), max: *range.end() };
+        let reason =
+            ConfigMistakeReason::Range { key, value: number, min: *range.start(), max: *range.end() };
         self.refuse(reason, vec![(value.span(), "out of range")]);
         default
     }
@@ -90,14 +91,14 @@ impl Checker {
     pub(super) fn choice<T: Copy>(
         &mut self,
         key: &'static str,
-        value: &Word,
+        value: &TomlString,
         names: &'static str,
         choices: &[(&'static str, T)],
     ) -> Option<T> {
         let value = value.as_ref()?;
         let chosen = choices.iter().find(|(name, _)| name == value.get_ref());
         if chosen.is_none() {
-            let reason = Reason::Choice { key, value: value.get_ref().clone(), choices: names };
+            let reason = ConfigMistakeReason::Choice { key, value: value.get_ref().clone(), choices: names };
             self.refuse(reason, vec![(value.span(), "no such choice")]);
         }
         chosen.map(|(_, choice)| *choice)
@@ -106,7 +107,7 @@ impl Checker {
     pub(super) fn listen(&mut self, key: &'static str, value: &Spanned<String>) -> Option<SocketAddr> {
         let address = value.get_ref().parse().ok();
         if address.is_none() {
-            let reason = Reason::NotListen { key, value: value.get_ref().clone() };
+            let reason = ConfigMistakeReason::NotListen { key, value: value.get_ref().clone() };
             self.refuse(reason, vec![(value.span(), "not IP:PORT")]);
         }
         address
@@ -116,7 +117,7 @@ impl Checker {
     pub(super) fn host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
-            let reason = Reason::NotHostPort { key, value: value.get_ref().clone() };
+            let reason = ConfigMistakeReason::NotHostPort { key, value: value.get_ref().clone() };
             self.refuse(reason, vec![(value.span(), "not HOST:PORT")]);
         }
         reachable
@@ -126,21 +127,21 @@ impl Checker {
     pub(super) fn local_host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
-            let reason = Reason::NotLocalHostPort { key, value: value.get_ref().clone() };
+            let reason = ConfigMistakeReason::NotLocalHostPort { key, value: value.get_ref().clone() };
             self.refuse(reason, vec![(value.span(), "not HOST:PORT")]);
         }
         reachable
     }
 
-    pub(super) fn path(&mut self, key: &'static str, value: &Word) -> Option<PathBuf> {
+    pub(super) fn path(&mut self, key: &'static str, value: &TomlString) -> Option<PathBuf> {
         let value = value.as_ref()?;
         let text = value.get_ref();
         if text.is_empty() {
-            self.refuse(Reason::Empty { key }, vec![(value.span(), "empty")]);
+            self.refuse(ConfigMistakeReason::Empty { key }, vec![(value.span(), "empty")]);
             return None;
         }
         if text.contains('\0') {
-            self.refuse(Reason::ZeroByte { key }, vec![(value.span(), "not a path")]);
+            self.refuse(ConfigMistakeReason::ZeroByte { key }, vec![(value.span(), "not a path")]);
             return None;
         }
         Some(text.into())
@@ -156,7 +157,7 @@ impl Checker {
             return Some(text.clone());
         }
         self.refuse(
-            Reason::Group { key, value: text.clone() },
+            ConfigMistakeReason::Group { key, value: text.clone() },
             vec![(value.span(), "not the name of a group")],
         );
         None
@@ -165,7 +166,7 @@ impl Checker {
     pub(super) fn socket_path(&mut self, key: &'static str, value: &Spanned<String>) -> Option<PathBuf> {
         let bytes = value.get_ref().len();
         if bytes > MAX_SOCKET_PATH_BYTES {
-            let reason = Reason::SocketPath { key, bytes, max: MAX_SOCKET_PATH_BYTES };
+            let reason = ConfigMistakeReason::SocketPath { key, bytes, max: MAX_SOCKET_PATH_BYTES };
             self.refuse(reason, vec![(value.span(), "too long")]);
             return None;
         }
@@ -178,7 +179,7 @@ impl Checker {
         let text = value.get_ref();
         let path = without_scheme(text);
         if let Some((why, next)) = no_haproxy_socket(path) {
-            let reason = Reason::HaproxySocket { value: text.clone(), why, next };
+            let reason = ConfigMistakeReason::HaproxySocket { value: text.clone(), why, next };
             self.refuse(reason, vec![(value.span(), "not a path")]);
             return None;
         }
@@ -190,7 +191,7 @@ impl Checker {
         &mut self,
         value: &Spanned<String>,
         schemes: &[&str],
-        refusal: impl FnOnce(String) -> Reason,
+        refusal: impl FnOnce(String) -> ConfigMistakeReason,
     ) -> Option<String> {
         let text = value.get_ref();
         if schemes.iter().any(|scheme| text.starts_with(scheme)) && is_usable_url(text) {

@@ -24,7 +24,7 @@ const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
 
 /// Whether the host translates addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Nat {
+pub(super) enum NatUsage {
     Absent,
     /// There is a NAT chain, but no tracked connection yet. vipd avoids `ct` rules in this state, because they would
     /// turn connection tracking on.
@@ -32,13 +32,13 @@ pub(super) enum Nat {
     InUse,
 }
 
-pub(super) async fn nat() -> io::Result<Nat> {
+pub(super) async fn nat() -> io::Result<NatUsage> {
     let is_legacy =
         ["iptable_nat", "ip6table_nat"].iter().any(|module| Path::new("/sys/module").join(module).exists());
     if !is_legacy && !netfilter::has_nat_chain().await? {
-        return Ok(Nat::Absent);
+        return Ok(NatUsage::Absent);
     }
-    Ok(if is_tracking() { Nat::InUse } else { Nat::Unused })
+    Ok(if is_tracking() { NatUsage::InUse } else { NatUsage::Unused })
 }
 
 /// Returns true if connection tracking is already active on this host, for example because of a stateful firewall.
@@ -49,7 +49,7 @@ pub(super) fn is_tracking() -> bool {
 
 /// Counts the open TCP connections to `vips` that go through destination NAT.
 pub(super) async fn count(vips: Vec<Vip>) -> io::Result<usize> {
-    if nat().await? != Nat::InUse {
+    if nat().await? != NatUsage::InUse {
         return Ok(0);
     }
     netfilter::ask(move |netlink| {

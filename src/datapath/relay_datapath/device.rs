@@ -24,9 +24,9 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rtnetlink::{LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
 
-use super::{Family, Peer, RelayError};
+use super::{IpFamily, RelayError, RelayPeer};
 use vipd_model::Name;
-use vipd_net::request::{Handle, ask, find_interface, links, list_routes};
+use vipd_net::request::{NetlinkHandle, ask, find_interface, links, list_routes};
 
 /// The VXLAN network identifier (VNI). All groups use the same VNI, and are distinguished by their UDP ports.
 pub(super) const NETWORK: u32 = 77;
@@ -48,16 +48,16 @@ const SMALLEST_MTU: u32 = 1280;
 
 /// The largest TCP segments that fit through the tunnel in one packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Segments {
+pub(super) struct MaxSegmentSizes {
     pub(super) v4: u32,
     pub(super) v6: u32,
 }
 
 /// A MAC address. The addresses that this module generates are unicast and locally administered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Mac(pub(super) [u8; 6]);
+pub(super) struct MacAddress(pub(super) [u8; 6]);
 
-impl Mac {
+impl MacAddress {
     /// Derives a member's MAC address from a hash of its name. All members and all vipd versions compute the same
     /// address.
     pub(super) fn of(member: &Name) -> Self {
@@ -74,13 +74,13 @@ impl Mac {
     }
 }
 
-impl fmt::Display for Mac {
+impl fmt::Display for MacAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.map(|byte| format!("{byte:02x}")).join(":"))
     }
 }
 
-impl fmt::LowerHex for Mac {
+impl fmt::LowerHex for MacAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).fmt(f)
     }
@@ -100,11 +100,11 @@ pub(super) fn name(port: u16) -> String {
 
 /// Returns the gateway address for `member`. The address is derived from the name, so it does not change when other
 /// members join or leave. It is in a range that no network uses: 240.0.0.0/5 (RFC 1112) or 100::/64 (RFC 6666).
-pub(super) fn gateway(port: u16, family: Family, member: &Name) -> IpAddr {
+pub(super) fn gateway(port: u16, family: IpFamily, member: &Name) -> IpAddr {
     let [a, b, c, d, ..] = hash(&format!("{member}:{port}")).to_le_bytes();
     match family {
-        Family::V4 => Ipv4Addr::new(240 | (d & 7), c, b, a).into(),
-        Family::V6 => {
+        IpFamily::V4 => Ipv4Addr::new(240 | (d & 7), c, b, a).into(),
+        IpFamily::V6 => {
             Ipv6Addr::new(0x100, 0, 0, 0, 0, port, u16::from_be_bytes([d, c]), u16::from_be_bytes([b, a]))
                 .into()
         }
@@ -134,11 +134,11 @@ fn hash(text: &str) -> u64 {
 
 /// The state of the VXLAN device, as read from the kernel.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Device {
+pub(super) struct VxlanDevice {
     pub(super) index: u32,
     pub(super) port: u16,
     pub(super) cluster: String,
-    pub(super) mac: Mac,
+    pub(super) mac: MacAddress,
     source: Option<IpAddr>,
     is_up: bool,
     /// The number of routes through this device.
@@ -146,32 +146,40 @@ pub(super) struct Device {
 }
 
 /// All devices that vipd has made on this host.
-pub(super) async fn all() -> Result<Vec<Device>, RelayError> {
+pub(super) async fn all() -> Result<Vec<VxlanDevice>, RelayError> {
     let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
     let links = request("listing the interfaces", async |handle| links(&handle).await);
     let leads_to =
         |index| routes.iter().filter(move |route| route.attributes.contains(&RouteAttribute::Oif(index)));
-    let with_routes = |device: Device| Device { routes: leads_to(device.index).count(), ..device };
+    let with_routes = |device: VxlanDevice| VxlanDevice { routes: leads_to(device.index).count(), ..device };
     Ok(links.await?.iter().filter_map(read_device).map(with_routes).collect())
 }
 
-pub(super) async fn find(port: u16) -> Result<Option<Device>, RelayError> {
+pub(super) async fn find(port: u16) -> Result<Option<VxlanDevice>, RelayError> {
     Ok(all().await?.into_iter().find(|device| device.port == port))
 }
 
-fn read_device(link: &LinkMessage) -> Option<Device> {
+fn read_device(link: &LinkMessage) -> Option<VxlanDevice> {
     let (mut port, mut cluster, mut mac, mut source) = (None, None, None, None);
     for attribute in &link.attributes {
         match attribute {
             LinkAttribute::IfName(name) => port = name.strip_prefix("vipd")?.parse().ok(),
             LinkAttribute::IfAlias(alias) => cluster = alias.strip_prefix(ALIAS),
-            LinkAttribute::Address(bytes) => mac = bytes.as_slice().try_into().ok().map(Mac),
+            LinkAttribute::Address(bytes) => mac = bytes.as_slice().try_into().ok().map(MacAddress),
             LinkAttribute::LinkInfo(infos) => source = infos.iter().find_map(read_source),
             _ => {}
         }
     }
     let (index, is_up) = (link.header.index, link.header.flags.contains(LinkFlags::Up));
-    Some(Device { index, port: port?, cluster: cluster?.to_owned(), mac: mac?, source, is_up, routes: 0 })
+    Some(VxlanDevice {
+        index,
+        port: port?,
+        cluster: cluster?.to_owned(),
+        mac: mac?,
+        source,
+        is_up,
+        routes: 0,
+    })
 }
 
 fn read_source(info: &LinkInfo) -> Option<IpAddr> {
@@ -185,9 +193,9 @@ fn read_source(info: &LinkInfo) -> Option<IpAddr> {
 
 /// Reuses the device left by an earlier vipd process, because it may still be forwarding packets. Creates a new device
 /// if no suitable one exists.
-pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device, RelayError> {
-    let (port, source, member) = (own.address.port(), source(own), Mac::of(&own.name));
-    let fits = |device: &Device| {
+pub(super) async fn adopt_or_create(cluster: &Name, own: &RelayPeer) -> Result<VxlanDevice, RelayError> {
+    let (port, source, member) = (own.address.port(), source(own), MacAddress::of(&own.name));
+    let fits = |device: &VxlanDevice| {
         let has_source = device.source.map_or(source.is_unspecified(), |its| its == source);
         has_source && device.cluster == cluster.as_str() && sum(&device.mac.0) == sum(&member.0)
     };
@@ -211,7 +219,7 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
         handle.change(Message::SetLink(settings.append_attribute(quiet()).build())).await
     })
     .await?;
-    find(port).await?.ok_or_else(|| vipd_net::NetError::NoInterface(name(port)).into())
+    find(port).await?.ok_or_else(|| vipd_net::NetlinkError::NoInterface(name(port)).into())
 }
 
 /// Returns link settings that disable address generation, and drop IPv4 packets that arrive in broadcast frames.
@@ -226,26 +234,27 @@ fn quiet() -> LinkAttribute {
     LinkAttribute::AfSpecUnspec(settings)
 }
 
-impl Device {
+impl VxlanDevice {
     /// Brings the device up, and adds a gateway for each member in `others` and each IP version in `families`.
     pub(super) async fn connect(
         &self,
-        others: &BTreeSet<Peer>,
-        families: &BTreeSet<Family>,
+        others: &BTreeSet<RelayPeer>,
+        families: &BTreeSet<IpFamily>,
     ) -> Result<(), RelayError> {
         let index = self.index;
         request("setting up the forwarding VXLAN device", async |handle| {
             handle.change(Message::SetLink(LinkUnspec::new_with_ifindex(index).up().build())).await?;
             for other in others {
-                let entry = neighbour(index, other.address.ip(), Mac::of(&other.name))
+                let entry = neighbour(index, other.address.ip(), MacAddress::of(&other.name))
                     .family(AddressFamily::Bridge)
                     .flags(NeighbourFlags::Own)
                     .append_attribute(NeighbourAttribute::Port(other.address.port()));
                 handle.replace(Message::NewNeighbour(entry.build())).await?;
             }
             for family in families {
-                for Peer { name, .. } in others {
-                    add_gateway(&handle, index, gateway(self.port, *family, name), Mac::of(name)).await?;
+                for RelayPeer { name, .. } in others {
+                    add_gateway(&handle, index, gateway(self.port, *family, name), MacAddress::of(name))
+                        .await?;
                 }
             }
             Ok(())
@@ -255,12 +264,13 @@ impl Device {
 
     /// Deletes the gateways and tunnel entries of all members but `others`. It reads them from the kernel, because an
     /// earlier vipd process may have added them.
-    pub(super) async fn disconnect_all_but(&self, others: &BTreeSet<Peer>) -> Result<(), RelayError> {
+    pub(super) async fn disconnect_all_but(&self, others: &BTreeSet<RelayPeer>) -> Result<(), RelayError> {
         let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
         let own_routes =
             routes.iter().filter(|route| route.attributes.contains(&RouteAttribute::Oif(self.index)));
-        let is_used =
-            |ip: &IpAddr| others.iter().any(|other| gateway(self.port, Family::of(*ip), &other.name) == *ip);
+        let is_used = |ip: &IpAddr| {
+            others.iter().any(|other| gateway(self.port, IpFamily::of(*ip), &other.name) == *ip)
+        };
         let unused: Vec<IpAddr> = own_routes.filter_map(gateway_of).filter(|ip| !is_used(ip)).collect();
         request("cleaning up the forwarding VXLAN device", async |handle| {
             for gateway in unused {
@@ -284,11 +294,11 @@ impl Device {
 
 /// Returns true if `entry` has the MAC address of a member that is not in `others`. The kernel's own entries have
 /// multicast addresses.
-fn is_of_former_member(entry: &NeighbourMessage, others: &BTreeSet<Peer>) -> bool {
+fn is_of_former_member(entry: &NeighbourMessage, others: &BTreeSet<RelayPeer>) -> bool {
     entry.attributes.iter().any(|attribute| {
         let NeighbourAttribute::LinkLayerAddress(mac) = attribute else { return false };
         mac.first().is_some_and(|first| first & 3 == 2)
-            && others.iter().all(|other| *mac != Mac::of(&other.name).0)
+            && others.iter().all(|other| *mac != MacAddress::of(&other.name).0)
     })
 }
 
@@ -303,12 +313,17 @@ fn key_of(mut entry: NeighbourMessage) -> NeighbourMessage {
     entry
 }
 
-async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> Result<(), rtnetlink::Error> {
+async fn add_gateway(
+    handle: &NetlinkHandle,
+    index: u32,
+    gateway: IpAddr,
+    mac: MacAddress,
+) -> Result<(), rtnetlink::Error> {
     handle.replace(Message::NewNeighbour(neighbour(index, gateway, mac).build())).await?;
     handle.replace(Message::NewRoute(route_to(index, gateway))).await
 }
 
-fn neighbour(index: u32, ip: IpAddr, mac: Mac) -> NeighbourMessageBuilder {
+fn neighbour(index: u32, ip: IpAddr, mac: MacAddress) -> NeighbourMessageBuilder {
     NeighbourMessageBuilder::new().ifindex(index).destination(ip).link_layer_address(&mac.0)
 }
 
@@ -336,13 +351,16 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
             })
             .await
         }
-        Err(vipd_net::NetError::NoInterface(_)) => Ok(()),
+        Err(vipd_net::NetlinkError::NoInterface(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
 /// Runs the netlink requests in `work`, and converts any failure into a `RelayError`.
-pub(super) async fn request<T, F>(what: &'static str, work: impl FnOnce(Handle) -> F) -> Result<T, RelayError>
+pub(super) async fn request<T, F>(
+    what: &'static str,
+    work: impl FnOnce(NetlinkHandle) -> F,
+) -> Result<T, RelayError>
 where
     F: Future<Output = Result<T, rtnetlink::Error>>,
 {
@@ -352,7 +370,7 @@ where
 
 /// Returns the source address for packets to other members. This is normally the member's own peer address. If the host
 /// cannot bind to it, returns the unspecified address, so that the kernel chooses the source.
-pub(super) fn source(own: &Peer) -> IpAddr {
+pub(super) fn source(own: &RelayPeer) -> IpAddr {
     let any = match own.address.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -362,8 +380,8 @@ pub(super) fn source(own: &Peer) -> IpAddr {
 
 /// Returns the largest TCP segment sizes that fit through the tunnel. They are based on the smallest known path MTU to
 /// any member in `others`.
-pub(super) fn segments(own: &Peer, others: &BTreeSet<Peer>) -> Segments {
-    let mtu = |other: &Peer| {
+pub(super) fn segments(own: &RelayPeer, others: &BTreeSet<RelayPeer>) -> MaxSegmentSizes {
+    let mtu = |other: &RelayPeer| {
         let socket = UdpSocket::bind((source(own), 0)).ok()?;
         socket.connect(other.address).ok()?;
         let mtu = if other.address.is_ipv4() {
@@ -375,7 +393,7 @@ pub(super) fn segments(own: &Peer, others: &BTreeSet<Peer>) -> Segments {
     };
     let mtu = others.iter().filter_map(mtu).min().unwrap_or(1500).max(SMALLEST_MTU);
     let inner = mtu - TUNNEL - if own.address.is_ipv4() { IPV4 } else { IPV6 };
-    Segments { v4: inner - IPV4 - TCP, v6: inner - IPV6 - TCP }
+    MaxSegmentSizes { v4: inner - IPV4 - TCP, v6: inner - IPV6 - TCP }
 }
 
 #[cfg(test)]
@@ -384,7 +402,7 @@ mod tests {
 
     #[test]
     fn mac_addresses_are_stable_and_distinct() {
-        let mac = |name: &str| Mac::of(&name.parse().unwrap());
+        let mac = |name: &str| MacAddress::of(&name.parse().unwrap());
         assert_eq!(mac("a").to_string(), "ae:63:dc:4c:86:01");
         assert_ne!(mac("az-a"), mac("az-b"));
         for name in ["az-a", "az-b", "x"] {
@@ -395,7 +413,7 @@ mod tests {
 
     #[test]
     fn a_replacement_keeps_the_checksum() {
-        let mac = Mac::of(&"az-a".parse().unwrap());
+        let mac = MacAddress::of(&"az-a".parse().unwrap());
         for seed in (0..=u32::MAX).step_by(65_521) {
             let other = mac.replacement(seed.to_be_bytes());
             assert_eq!((sum(&other.0), other.0[0] & 3), (sum(&mac.0), 2), "{other}");

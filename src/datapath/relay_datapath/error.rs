@@ -5,7 +5,7 @@ use std::io;
 use rustix::io::Errno;
 
 use vipd_model::Name;
-use vipd_net::error::{NetError, cause_of};
+use vipd_net::error::{NetlinkError, cause_of};
 
 /// Why a relay operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum RelayError {
     #[error("{what} failed, so a planned move resets connections: {source}")]
     Io { what: &'static str, source: io::Error },
     #[error("the kernel could not be asked, so a planned move resets connections: {0}")]
-    Net(#[from] NetError),
+    Net(#[from] NetlinkError),
 }
 
 impl RelayError {

@@ -11,9 +11,9 @@ use rtnetlink::packet_route::tc::{
 };
 
 use super::RelayError;
-use super::device::{Device, Mac, request};
+use super::device::{MacAddress, VxlanDevice, request};
 use vipd_model::Vip;
-use vipd_net::request::{Handle, ask, find_interface, list_links};
+use vipd_net::request::{NetlinkHandle, ask, find_interface, list_links};
 
 /// ETH_P_ALL (linux/if_ether.h), in network byte order.
 const EVERY_PROTOCOL: u16 = 3_u16.to_be();
@@ -28,11 +28,11 @@ const UNAPPROVED_RESET: u32 = 0x5004_0000;
 
 /// Redirects frames from the tunnel so that they appear to arrive on `interface`. The firewall, the reverse path filter
 /// and HAProxy's `bind` then treat a forwarded packet like any other.
-pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), RelayError> {
+pub(super) async fn deliver_on(interface: &str, device: &VxlanDevice) -> Result<(), RelayError> {
     let target = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     // Match the frame's destination MAC address. A u32 offset is relative to the IP header, and must be a multiple of
     // four.
-    let Mac([a, b, c, d, e, f]) = device.mac;
+    let MacAddress([a, b, c, d, e, f]) = device.mac;
     let keys = vec![
         key(-16, 0xffff, u32::from_be_bytes([0, 0, a, b])),
         key(-12, u32::MAX, u32::from_be_bytes([c, d, e, f])),
@@ -45,7 +45,11 @@ pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), R
 /// filter protects forwarded connections after `nft flush ruleset`. Without it, the kernel would answer their packets
 /// with resets until the rules are restored. To discard a reset, the filter redirects it to the VXLAN device. The
 /// device drops the frame, because the destination MAC address belongs to no member.
-pub(super) async fn guard_resets(interface: &str, device: &Device, vips: &[Vip]) -> Result<(), RelayError> {
+pub(super) async fn guard_resets(
+    interface: &str,
+    device: &VxlanDevice,
+    vips: &[Vip],
+) -> Result<(), RelayError> {
     let index = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     let of_vip = |vip: &Vip| filter(reset_from(vip.ip()), TcMirrorActionType::EgressRedir, device.index);
     replace(index, EGRESS, device.port, vips.iter().map(of_vip).collect()).await
@@ -122,7 +126,12 @@ async fn replace(
     replaced.await.map_err(RelayError::of_filter)
 }
 
-async fn delete(handle: &Handle, index: u32, place: TcHandle, port: u16) -> Result<(), rtnetlink::Error> {
+async fn delete(
+    handle: &NetlinkHandle,
+    index: u32,
+    place: TcHandle,
+    port: u16,
+) -> Result<(), rtnetlink::Error> {
     let mut message = filter_message(index, place, port);
     message.attributes = vec![TcAttribute::Kind(TcFilterU32::KIND.to_owned())];
     handle.change(Message::DelFilter(message)).await

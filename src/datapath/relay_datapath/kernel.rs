@@ -1,4 +1,4 @@
-//! The implementation of `Relay` that uses this host's kernel.
+//! The implementation of `RelayDatapath` that uses this host's kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::device::{self, Mac};
-use super::message::{BY_OWNER, Messenger};
-use super::netfilter::{self, Netlink};
+use super::device::{self, MacAddress};
+use super::message::{BY_OWNER, RelayMessageSender};
+use super::netfilter::{self, NetfilterSocket};
 use super::sets::{ENTERED, FOLLOWING, HEARD, SEARCHING, STALLED};
-use super::upkeep::{self, Upkeep};
+use super::upkeep::{self, RelayInstaller};
 use super::{
-    ANSWER_LIFETIME, Family, Host, Peer, Probes, Relay, RelayError, TRAFFIC_LIFETIME, blocking, conntrack,
-    rules, sockets,
+    ANSWER_LIFETIME, IpFamily, RelayDatapath, RelayError, RelayHostSettings, RelayPeer, RelayProbeResults,
+    TRAFFIC_LIFETIME, blocking, conntrack, rules, sockets,
 };
-use vipd_engine::decide::{Directions, Permit};
+use vipd_engine::decide::{Permit, RelayDirections};
 use vipd_model::Name;
 use vipd_runtime::fault;
 
@@ -27,23 +27,23 @@ const ANSWER_WAIT: Duration = Duration::from_millis(20);
 /// vipd would.
 #[derive(Clone, Debug)]
 pub struct KernelRelay {
-    host: Host,
-    upkeep: Arc<Upkeep>,
+    host: RelayHostSettings,
+    installer: Arc<RelayInstaller>,
     /// `None` until the relay is prepared.
-    messenger: Arc<Mutex<Option<Arc<Messenger>>>>,
+    messenger: Arc<Mutex<Option<Arc<RelayMessageSender>>>>,
 }
 
 impl KernelRelay {
     /// Creates the handle, without changing anything in the kernel.
-    pub fn new(host: Host) -> Self {
-        Self { upkeep: Arc::new(Upkeep::new(host.clone())), host, messenger: Arc::default() }
+    pub fn new(host: RelayHostSettings) -> Self {
+        Self { installer: Arc::new(RelayInstaller::new(host.clone())), host, messenger: Arc::default() }
     }
 
-    fn messenger(&self) -> Option<Arc<Messenger>> {
+    fn messenger(&self) -> Option<Arc<RelayMessageSender>> {
         self.messenger.lock().clone()
     }
 
-    fn set_messenger(&self, messenger: Option<Arc<Messenger>>) {
+    fn set_messenger(&self, messenger: Option<Arc<RelayMessageSender>>) {
         *self.messenger.lock() = messenger;
     }
 }
@@ -62,13 +62,13 @@ pub async fn remove_all() -> Result<(), RelayError> {
     outcome
 }
 
-impl Relay for KernelRelay {
-    async fn prepare(&self, others: BTreeSet<Peer>) -> Result<(), RelayError> {
+impl RelayDatapath for KernelRelay {
+    async fn prepare(&self, others: BTreeSet<RelayPeer>) -> Result<(), RelayError> {
         if others.is_empty() {
             return self.close().await;
         }
-        let family = Family::of(self.host.address.ip());
-        if let Some(other) = others.iter().find(|other| Family::of(other.address.ip()) != family) {
+        let family = IpFamily::of(self.host.address.ip());
+        if let Some(other) = others.iter().find(|other| IpFamily::of(other.address.ip()) != family) {
             return Err(RelayError::OtherFamily(other.name.clone()));
         }
         // Check early that this host can count its connections, because it must do so after it loses the VIP. Fail only
@@ -78,7 +78,7 @@ impl Relay for KernelRelay {
         {
             return Err(error);
         }
-        let messenger = Messenger::new(&self.host, &others).map(Arc::new);
+        let messenger = RelayMessageSender::new(&self.host, &others).map(Arc::new);
         let messenger =
             messenger.map_err(|source| RelayError::Io { what: "opening a UDP socket", source })?;
         // Start using the members' new secrets before loading the rules, which can be slow. Once a member has changed
@@ -87,21 +87,21 @@ impl Relay for KernelRelay {
         if self.messenger().is_some_and(|before| before.others().eq(messenger.others())) {
             self.set_messenger(Some(Arc::clone(&messenger)));
         }
-        self.upkeep.keep(others).await?;
+        self.installer.keep(others).await?;
         self.set_messenger(Some(messenger));
-        self.upkeep.reloaded.notify_one();
+        self.installer.reloaded.notify_one();
         Ok(())
     }
 
     async fn reloaded(&self) {
-        self.upkeep.reloaded.notified().await;
+        self.installer.reloaded.notified().await;
     }
 
-    fn suggest(&self, directions: &Directions) {
+    fn suggest(&self, directions: &RelayDirections) {
         self.messenger().inspect(|messenger| messenger.direct(&self.host.member, directions, 0));
     }
 
-    fn direct(&self, host: &Name, directions: &Directions, _permit: &Permit) {
+    fn direct(&self, host: &Name, directions: &RelayDirections, _permit: &Permit) {
         self.messenger().inspect(|messenger| messenger.direct(host, directions, BY_OWNER));
     }
 
@@ -109,19 +109,19 @@ impl Relay for KernelRelay {
         self.messenger().inspect(|messenger| messenger.release(host));
     }
 
-    async fn probe(&self) -> Result<Probes, RelayError> {
-        let Some(messenger) = self.messenger() else { return Ok(Probes::default()) };
+    async fn probe(&self) -> Result<RelayProbeResults, RelayError> {
+        let Some(messenger) = self.messenger() else { return Ok(RelayProbeResults::default()) };
         messenger.probe();
         tokio::time::sleep(ANSWER_WAIT).await;
         let table = rules::table(self.host.address.port());
-        let read = move |netlink: &Netlink| {
-            let table = Tables { netlink, name: &table };
+        let read = move |netlink: &NetfilterSocket| {
+            let table = RelayNftTables { netlink, name: &table };
             Ok((table.probes(&messenger)?, table.is_on(SEARCHING)? || table.is_on(FOLLOWING)?))
         };
         let (probes, passes_packets) = netfilter::ask(read)
             .await
             .map_err(|source| RelayError::Io { what: "probing the other members", source })?;
-        self.upkeep.guard_resets(passes_packets).await;
+        self.installer.guard_resets(passes_packets).await;
         Ok(probes)
     }
 
@@ -136,7 +136,7 @@ impl Relay for KernelRelay {
         &self,
         is_wanted: impl Fn() -> bool + Send + 'static,
     ) -> Result<usize, RelayError> {
-        let Host { vips, haproxy_ports, .. } = self.host.clone();
+        let RelayHostSettings { vips, haproxy_ports, .. } = self.host.clone();
         blocking(move || {
             let ports = haproxy_ports();
             let _alone = sockets::CLOSING.write();
@@ -152,20 +152,20 @@ impl Relay for KernelRelay {
 
     async fn close(&self) -> Result<(), RelayError> {
         self.set_messenger(None);
-        self.upkeep.close().await
+        self.installer.close().await
     }
 }
 
 /// The relay's tables of both IP versions.
-struct Tables<'a> {
-    netlink: &'a Netlink,
+struct RelayNftTables<'a> {
+    netlink: &'a NetfilterSocket,
     name: &'a str,
 }
 
-impl Tables<'_> {
-    fn probes(&self, messenger: &Messenger) -> io::Result<Probes> {
+impl RelayNftTables<'_> {
+    fn probes(&self, messenger: &RelayMessageSender) -> io::Result<RelayProbeResults> {
         let mut answers: BTreeMap<Name, _> = messenger.others().map(|name| (name.clone(), None)).collect();
-        for family in [Family::V4, Family::V6] {
+        for family in [IpFamily::V4, IpFamily::V6] {
             // Merge each member's latest IPv4 answer with its latest IPv6 answer, because a host may hold the VIP of
             // only one IP version.
             let mut elements = self.netlink.elements(family, self.name, HEARD)?;
@@ -178,11 +178,11 @@ impl Tables<'_> {
             for (name, (age, state)) in elements.iter().filter_map(read).collect::<BTreeMap<_, _>>() {
                 let answer = answers.entry(name.clone()).or_default();
                 let (other_age, other_state) = answer.unwrap_or((age, state));
-                *answer = Some((age.min(other_age), state.or(other_state)));
+                *answer = Some((age.min(other_age), state.merge(other_state)));
             }
         }
         let traffic_age = self.time_left(ENTERED)?.map(|left| TRAFFIC_LIFETIME.saturating_sub(left));
-        Ok(Probes { answers, traffic_age, is_stalled: self.is_on(STALLED)? })
+        Ok(RelayProbeResults { answers, traffic_age, is_stalled: self.is_on(STALLED)? })
     }
 
     fn is_on(&self, switch: &str) -> io::Result<bool> {
@@ -192,15 +192,15 @@ impl Tables<'_> {
     /// Returns the time until `switch` expires, or `None` if it is off. If the IPv4 and IPv6 tables differ, returns the
     /// longer time.
     fn time_left(&self, switch: &str) -> io::Result<Option<Duration>> {
-        let mut elements = self.netlink.elements(Family::V4, self.name, switch)?;
-        elements.extend(self.netlink.elements(Family::V6, self.name, switch)?);
+        let mut elements = self.netlink.elements(IpFamily::V4, self.name, switch)?;
+        elements.extend(self.netlink.elements(IpFamily::V6, self.name, switch)?);
         Ok(elements.into_iter().map(|(_, left)| left).max())
     }
 }
 
 /// Parses a key of the set `HEARD`. The key consists of a MAC address and a port, each padded to a multiple of four
 /// bytes.
-fn read_key(key: &[u8]) -> Option<(Mac, u16)> {
+fn read_key(key: &[u8]) -> Option<(MacAddress, u16)> {
     let &[a, b, c, d, e, f, _, _, high, low, _, _] = key else { return None };
-    Some((Mac([a, b, c, d, e, f]), u16::from_be_bytes([high, low])))
+    Some((MacAddress([a, b, c, d, e, f]), u16::from_be_bytes([high, low])))
 }

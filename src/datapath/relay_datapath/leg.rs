@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 /// nftables' `dup` statement decrements the TTL. Unless a rule sets the TTL, a forwarded packet therefore arrives with
 /// the next lower value: `AskNew` becomes `BackFromNew`, `Probe` becomes `Answer`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Leg {
+pub(super) enum TunnelLeg {
     /// The receiver keeps the packet, whether or not it has the connection.
     Last = 200,
     AskNew = 199,
@@ -25,7 +25,7 @@ pub(super) enum Leg {
     Answer = 191,
 }
 
-impl Leg {
+impl TunnelLeg {
     /// The range of TTLs that the legs use. It extends one below the lowest leg, because routing may decrement the TTL
     /// once more.
     pub(super) const TTLS: RangeInclusive<u8> = Self::Answer as u8 - 1..=Self::Last as u8;
@@ -36,14 +36,14 @@ impl Leg {
 }
 
 const _: () = {
-    assert!(Leg::BackFromNew.ttl_before_dup() == Leg::AskNew as u8);
-    assert!(Leg::BackFromLikely.ttl_before_dup() == Leg::AskLikely as u8);
-    assert!(Leg::BackFromHolder.ttl_before_dup() == Leg::AskHolder as u8);
-    assert!(Leg::Probe.ttl_before_dup() == Leg::OwnProbe as u8);
-    assert!(Leg::Answer.ttl_before_dup() == Leg::Probe as u8);
+    assert!(TunnelLeg::BackFromNew.ttl_before_dup() == TunnelLeg::AskNew as u8);
+    assert!(TunnelLeg::BackFromLikely.ttl_before_dup() == TunnelLeg::AskLikely as u8);
+    assert!(TunnelLeg::BackFromHolder.ttl_before_dup() == TunnelLeg::AskHolder as u8);
+    assert!(TunnelLeg::Probe.ttl_before_dup() == TunnelLeg::OwnProbe as u8);
+    assert!(TunnelLeg::Answer.ttl_before_dup() == TunnelLeg::Probe as u8);
 };
 
-impl fmt::Display for Leg {
+impl fmt::Display for TunnelLeg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         (*self as u8).fmt(f)
     }

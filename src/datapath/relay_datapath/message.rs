@@ -1,40 +1,40 @@
 //! Messages from vipd to a member's kernel. The [`rules`](super::rules) process them, so they work even while that
 //! member's vipd is dead or frozen. A message is a packet for a VIP, travels through the tunnel, and carries the
-//! receiver's [`Secret`].
+//! receiver's [`TunnelSecret`].
 //!
 //! - *Directions* are UDP. The source MAC address says which member they are about, and the source port encodes that
 //!   member's roles.
 //! - A *release* is UDP too. It lets the kernel accept directions from its local vipd again.
 //! - A *probe* is TCP. This host's kernel forwards it to the member, whose kernel sends it back. Both kernels treat
 //!   the probe like a client's packet, so it is subject to the same outbound firewall rules as forwarded traffic. The
-//!   source port of the returned probe encodes the member's [`Finding`]s.
+//!   source port of the returned probe encodes the member's [`RelayProbeFlag`]s.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use super::device::{self, Mac};
-use super::leg::Leg;
-use super::{Family, Host, Peer};
-use vipd_engine::decide::{Directions, HostState};
-use vipd_model::{Name, Secret};
+use super::device::{self, MacAddress};
+use super::leg::TunnelLeg;
+use super::{IpFamily, RelayHostSettings, RelayPeer};
+use vipd_engine::decide::{ProbedHostState, RelayDirections};
+use vipd_model::{Name, TunnelSecret};
 
 /// The source port of a probe. `PROBED_PORT` is its destination port, the well-known "discard" port.
 const PROBE: u16 = 1;
 const PROBED_PORT: u16 = 9;
 
-/// The base source port of an answer to a probe. The responder adds its [`Finding`] bits to this value.
+/// The base source port of an answer to a probe. The responder adds its [`RelayProbeFlag`] bits to this value.
 pub(super) const FIRST_ANSWER: u16 = 2;
 
-/// The flags that a kernel reports when it answers a probe. They correspond to the fields of [`HostState`].
+/// The flags that a kernel reports when it answers a probe. They correspond to the fields of [`ProbedHostState`].
 #[derive(Clone, Copy)]
-pub(super) enum Finding {
+pub(super) enum RelayProbeFlag {
     Address = 1,
     Traffic = 2,
     Stall = 4,
 }
 
-impl Finding {
+impl RelayProbeFlag {
     pub(super) const ALL: [Self; 3] = [Self::Address, Self::Traffic, Self::Stall];
 }
 
@@ -72,37 +72,37 @@ const TCP_HEADER_REST: [u8; 16] = [0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x18, 0xff, 0xf
 /// Sends this member's relay messages. Send errors are ignored, as if the message had been lost in transit. The UDP and
 /// TCP checksums are omitted, because the messages are never delivered to a socket.
 #[derive(Debug)]
-pub(super) struct Messenger {
+pub(super) struct RelayMessageSender {
     socket: UdpSocket,
-    own: Peer,
-    secret: Secret,
-    others: BTreeSet<Peer>,
+    own: RelayPeer,
+    secret: TunnelSecret,
+    others: BTreeSet<RelayPeer>,
     /// One VIP per IP version. Each message is sent to all of these, because IPv4 and IPv6 have separate nftables
     /// tables.
     vips: Vec<IpAddr>,
 }
 
-impl Messenger {
-    pub(super) fn new(host: &Host, others: &BTreeSet<Peer>) -> io::Result<Self> {
-        let Host { secret, vips, .. } = host;
+impl RelayMessageSender {
+    pub(super) fn new(host: &RelayHostSettings, others: &BTreeSet<RelayPeer>) -> io::Result<Self> {
+        let RelayHostSettings { secret, vips, .. } = host;
         let own = &host.peer();
         let socket = UdpSocket::bind((device::source(own), 0))?;
         socket.set_nonblocking(true)?;
-        let first = |family| vips.iter().map(|vip| vip.ip()).find(|ip| Family::of(*ip) == family);
-        let vips = [Family::V4, Family::V6].into_iter().filter_map(first).collect();
-        let own = Peer { address: own_host(own), ..own.clone() };
+        let first = |family| vips.iter().map(|vip| vip.ip()).find(|ip| IpFamily::of(*ip) == family);
+        let vips = [IpFamily::V4, IpFamily::V6].into_iter().filter_map(first).collect();
+        let own = RelayPeer { address: own_host(own), ..own.clone() };
         Ok(Self { socket, own, secret: *secret, others: others.clone(), vips })
     }
 
     /// Sends `directions` to `host`, as one message about each of the other members. The first message is about the
     /// member that takes new connections.
-    pub(super) fn direct(&self, host: &Name, directions: &Directions, sender: u16) {
+    pub(super) fn direct(&self, host: &Name, directions: &RelayDirections, sender: u16) {
         let members = || self.others.iter().chain([&self.own]);
         let Some(host) = members().find(|member| member.name == *host) else { return };
-        let mut subjects: Vec<&Peer> = members().filter(|member| member.name != host.name).collect();
-        let takes_new = |member: &Peer| directions.new.as_ref() == Some(&member.name);
+        let mut subjects: Vec<&RelayPeer> = members().filter(|member| member.name != host.name).collect();
+        let takes_new = |member: &RelayPeer| directions.new_connections_to.as_ref() == Some(&member.name);
         subjects.sort_by_key(|subject| !takes_new(subject));
-        let holds = |member: &Peer| directions.holders.contains(&member.name);
+        let holds = |member: &RelayPeer| directions.holders.contains(&member.name);
         let has_target = subjects.iter().any(|subject| takes_new(subject));
         let bit = |bit, is_set| if is_set { bit } else { 0 };
         let shared = DIRECTIONS
@@ -115,7 +115,7 @@ impl Messenger {
                 | bit(NEW_ELSEWHERE, has_target && !takes_new(subject))
                 | bit(SPARE, directions.spare.as_ref() == Some(&subject.name))
                 | bit(HOLDS, holds(subject))
-                | bit(LIKELY, directions.likely.contains(&subject.name));
+                | bit(LIKELY, directions.likely_holders.contains(&subject.name));
             for vip in &self.vips {
                 self.send_datagram(host, &subject.name, (*vip, bits).into(), *vip);
             }
@@ -135,11 +135,16 @@ impl Messenger {
             self.vips.iter().flat_map(|vip| self.others.iter().map(move |other| (*vip, other)))
         {
             let Some(secret) = other.secret else { continue };
-            let source = device::gateway(self.own.address.port(), Family::of(vip), &other.name);
+            let source = device::gateway(self.own.address.port(), IpFamily::of(vip), &other.name);
             let ports = [PROBE, PROBED_PORT].map(u16::to_be_bytes).concat();
-            let secrets = [secret, self.secret].map(Secret::to_bytes).concat();
+            let secrets = [secret, self.secret].map(TunnelSecret::to_bytes).concat();
             let segment = [&ports[..], &TCP_HEADER_REST, &secrets].concat();
-            self.send(&self.own, &other.name, vip, &ip_packet(source, vip, TCP, Leg::OwnProbe, &segment));
+            self.send(
+                &self.own,
+                &other.name,
+                vip,
+                &ip_packet(source, vip, TCP, TunnelLeg::OwnProbe, &segment),
+            );
         }
     }
 
@@ -148,48 +153,50 @@ impl Messenger {
     }
 
     /// Decodes the answer to a probe into the sender's name and the state of its host.
-    pub(super) fn read_answer(&self, sender: Mac, port: u16) -> Option<(&Name, HostState)> {
-        let name = self.others().find(|name| Mac::of(name) == sender)?;
+    pub(super) fn read_answer(&self, sender: MacAddress, port: u16) -> Option<(&Name, ProbedHostState)> {
+        let name = self.others().find(|name| MacAddress::of(name) == sender)?;
         let bits = port.checked_sub(FIRST_ANSWER)?;
-        let [has_address, has_traffic, is_stalled] = Finding::ALL.map(|finding| bits & finding as u16 != 0);
-        Some((name, HostState { has_address, has_traffic, is_stalled }))
+        let [has_address, has_traffic, is_stalled] =
+            RelayProbeFlag::ALL.map(|finding| bits & finding as u16 != 0);
+        Some((name, ProbedHostState { has_address, has_traffic, is_stalled }))
     }
 
-    fn send_datagram(&self, host: &Peer, subject: &Name, source: SocketAddr, vip: IpAddr) {
-        let Some(secret) = host.secret.map(Secret::to_bytes) else { return };
+    fn send_datagram(&self, host: &RelayPeer, subject: &Name, source: SocketAddr, vip: IpAddr) {
+        let Some(secret) = host.secret.map(TunnelSecret::to_bytes) else { return };
         let header = [source.port(), host.address.port(), UDP_HEADER + secret.len() as u16, 0];
         let datagram = [&header.map(u16::to_be_bytes).concat()[..], &secret].concat();
-        self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, Leg::Last, &datagram));
+        self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, TunnelLeg::Last, &datagram));
     }
 
     /// Wraps `packet` in an Ethernet frame and a VXLAN header (RFC 7348, section 5), and sends it to `host`.
-    fn send(&self, host: &Peer, subject: &Name, vip: IpAddr, packet: &[u8]) {
+    fn send(&self, host: &RelayPeer, subject: &Name, vip: IpAddr, packet: &[u8]) {
         let header = [0x0800_0000, device::NETWORK << 8].map(u32::to_be_bytes).concat();
-        let ether_type = Family::of(vip).ether_type().to_be_bytes();
-        let frame = [&header[..], &Mac::of(&host.name).0, &Mac::of(subject).0, &ether_type, packet];
+        let ether_type = IpFamily::of(vip).ether_type().to_be_bytes();
+        let frame =
+            [&header[..], &MacAddress::of(&host.name).0, &MacAddress::of(subject).0, &ether_type, packet];
         let _ = self.socket.send_to(&frame.concat(), host.address);
     }
 }
 
 /// Builds an IPv4 or IPv6 packet (RFC 791, section 3.1; RFC 8200, section 3).
-fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: Leg, payload: &[u8]) -> Vec<u8> {
+fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: TunnelLeg, payload: &[u8]) -> Vec<u8> {
     let (addresses, length, ttl) =
         ([octets(source), octets(destination)].concat(), payload.len() as u16, leg as u8);
-    let header = match Family::of(destination) {
-        Family::V4 => {
+    let header = match IpFamily::of(destination) {
+        IpFamily::V4 => {
             let length = (IPV4_HEADER + length).to_be_bytes();
             let with = |checksum: [u8; 2]| {
                 [&[0x45, 0][..], &length, &[0, 0, 0, 0, ttl, protocol], &checksum, &addresses].concat()
             };
             with((!device::sum(&with([0, 0]))).to_be_bytes())
         }
-        Family::V6 => [&[0x60, 0, 0, 0][..], &length.to_be_bytes(), &[protocol, ttl], &addresses].concat(),
+        IpFamily::V6 => [&[0x60, 0, 0, 0][..], &length.to_be_bytes(), &[protocol, ttl], &addresses].concat(),
     };
     [&header, payload].concat()
 }
 
 /// Returns the address that this member uses to send messages to its own VXLAN device.
-pub(super) fn own_host(own: &Peer) -> SocketAddr {
+pub(super) fn own_host(own: &RelayPeer) -> SocketAddr {
     let ip = match device::source(own) {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),

@@ -16,9 +16,9 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use vipd_engine::decide::{Directions, HostState, Permit};
-use vipd_model::{Name, Secret, Vip};
-use vipd_net::Family;
+use vipd_engine::decide::{Permit, ProbedHostState, RelayDirections};
+use vipd_model::{Name, TunnelSecret, Vip};
+use vipd_net::IpFamily;
 
 mod conntrack;
 mod device;
@@ -46,7 +46,7 @@ pub const NEW_TARGET_LIFETIME: Duration = Duration::from_secs(5);
 pub const HOLDER_LIFETIME: Duration = Duration::from_secs(15);
 
 /// After a kernel receives directions from the owner, it ignores directions from its local vipd for this long, because
-/// the local vipd may have older information. [`Relay::release`] ends this period early.
+/// the local vipd may have older information. [`RelayDatapath::release`] ends this period early.
 pub const OWNER_PRECEDENCE: Duration = Duration::from_millis(2_500);
 
 /// How long a kernel remembers that it has received a packet directly from a client.
@@ -65,12 +65,12 @@ pub const STALL_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The relay's settings for this host.
 #[derive(Clone, Debug)]
-pub struct Host {
+pub struct RelayHostSettings {
     pub cluster: Name,
     pub member: Name,
     /// The member's own peer address.
     pub address: SocketAddr,
-    pub secret: Secret,
+    pub secret: TunnelSecret,
     pub vips: Vec<Vip>,
     /// The value of `vip.interface`. Forwarded packets are delivered on this interface if it faces the VPC. Otherwise
     /// they are delivered on the interface of the default route.
@@ -79,58 +79,58 @@ pub struct Host {
     pub haproxy_ports: fn() -> Option<Vec<RangeInclusive<u16>>>,
 }
 
-impl Host {
-    fn peer(&self) -> Peer {
-        Peer { name: self.member.clone(), address: self.address, secret: Some(self.secret) }
+impl RelayHostSettings {
+    fn peer(&self) -> RelayPeer {
+        RelayPeer { name: self.member.clone(), address: self.address, secret: Some(self.secret) }
     }
 }
 
 /// The information that the relay needs about another member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Peer {
+pub struct RelayPeer {
     pub name: Name,
     /// The resolved address of its peer port. The tunnel uses the UDP port with the same number.
     pub address: SocketAddr,
     /// The member's tunnel secret. Until the member has reported one, it gets neither directions nor probes.
-    pub secret: Option<Secret>,
+    pub secret: Option<TunnelSecret>,
 }
 
 /// The result of one round of probes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Probes {
+pub struct RelayProbeResults {
     /// For each probed member, the age of its newest answer and the state that it reported. The value is `None` if the
     /// member has not answered within [`ANSWER_LIFETIME`].
-    pub answers: BTreeMap<Name, Option<(Duration, HostState)>>,
+    pub answers: BTreeMap<Name, Option<(Duration, ProbedHostState)>>,
     /// The time since this host last received a packet directly from a client. `None` if that was more than
     /// [`TRAFFIC_LIFETIME`] ago.
     pub traffic_age: Option<Duration>,
-    /// True if the connections that this host forwards are not completing their handshakes (see [`HostState`]).
+    /// True if the connections that this host forwards are not completing their handshakes (see [`ProbedHostState`]).
     pub is_stalled: bool,
 }
 
 /// The interface to the kernel's forwarding. [`KernelRelay`] implements it. No request blocks a thread of the runtime.
-pub trait Relay: Clone + Send + Sync + 'static {
+pub trait RelayDatapath: Clone + Send + Sync + 'static {
     /// Sets up the tunnel and the rules for exactly the members in `others`. From then on, the relay restores any part
     /// that another program deletes. Directions left by an earlier vipd process stay in effect.
-    fn prepare(&self, others: BTreeSet<Peer>) -> impl Future<Output = Result<(), RelayError>> + Send;
+    fn prepare(&self, others: BTreeSet<RelayPeer>) -> impl Future<Output = Result<(), RelayError>> + Send;
 
     /// Waits until the rules are installed or reloaded. Freshly loaded rules may have no directions, or outdated ones.
     fn reloaded(&self) -> impl Future<Output = ()> + Send;
 
     /// Sends `directions` to this host's kernel. The kernel ignores them if it has received directions from the owner
     /// within the last [`OWNER_PRECEDENCE`].
-    fn suggest(&self, directions: &Directions);
+    fn suggest(&self, directions: &RelayDirections);
 
     /// Sends `directions` to the kernel of `host`, which applies them even if vipd is not running there. A permit is
     /// required, because directions can take clients away from that host. Delivery is not guaranteed.
-    fn direct(&self, host: &Name, directions: &Directions, permit: &Permit);
+    fn direct(&self, host: &Name, directions: &RelayDirections, permit: &Permit);
 
     /// Tells the kernel of `host` to accept directions from its local vipd again. A permit is required, because a
     /// deposed owner must not release a host that the new owner is directing. Delivery is not guaranteed.
     fn release(&self, host: &Name, permit: &Permit);
 
     /// Probes all other members through the tunnel. A member's kernel answers even if vipd is not running there.
-    fn probe(&self) -> impl Future<Output = Result<Probes, RelayError>> + Send;
+    fn probe(&self) -> impl Future<Output = Result<RelayProbeResults, RelayError>> + Send;
 
     /// How many connections to the VIPs this host has, including half-open and half-closed ones.
     fn count_connections(&self) -> impl Future<Output = Result<usize, RelayError>> + Send;

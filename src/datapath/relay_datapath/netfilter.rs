@@ -9,7 +9,7 @@ use rtnetlink::packet_core::{
 };
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
 
-use super::Family;
+use super::IpFamily;
 use vipd_runtime::fault;
 
 /// Constants from linux/netlink.h.
@@ -58,13 +58,13 @@ const SWEEP: usize = 1024;
 
 /// An nftables table on this host.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Table {
+pub(super) struct NftTable {
     family: (u8, &'static str),
     pub(super) name: String,
 }
 
-impl Table {
-    pub(super) fn is_of(&self, family: Family) -> bool {
+impl NftTable {
+    pub(super) fn is_of(&self, family: IpFamily) -> bool {
         self.family.0 == number(family)
     }
 
@@ -75,34 +75,34 @@ impl Table {
 }
 
 /// A chain or a set.
-pub(super) struct Part {
+pub(super) struct NftChainOrSet {
     /// The words that precede the name in an nft command, such as `set ip vipd_7400`.
     place: String,
     pub(super) name: String,
 }
 
-impl Part {
+impl NftChainOrSet {
     /// Returns the nft command that deletes this part.
     pub(super) fn deletion(&self) -> String {
         format!("delete {} {}\n", self.place, self.name)
     }
 }
 
-fn number(family: Family) -> u8 {
+fn number(family: IpFamily) -> u8 {
     match family {
-        Family::V4 => NFPROTO_IPV4,
-        Family::V6 => NFPROTO_IPV6,
+        IpFamily::V4 => NFPROTO_IPV4,
+        IpFamily::V6 => NFPROTO_IPV6,
     }
 }
 
-pub(super) async fn tables() -> io::Result<BTreeSet<Table>> {
+pub(super) async fn tables() -> io::Result<BTreeSet<NftTable>> {
     ask(|netlink| {
         let mut tables = BTreeSet::new();
         for family in TABLE_FAMILIES {
             netlink.dump(NFT_MSG_GETTABLE, family.0, &[], |table| {
                 let name = value(table, &[NFTA_TABLE_NAME]).and_then(|name| name.strip_suffix(&[0]));
                 tables.extend(
-                    name.map(|name| Table { family, name: String::from_utf8_lossy(name).into_owned() }),
+                    name.map(|name| NftTable { family, name: String::from_utf8_lossy(name).into_owned() }),
                 );
             })?;
         }
@@ -112,7 +112,7 @@ pub(super) async fn tables() -> io::Result<BTreeSet<Table>> {
 }
 
 /// Lists the chains and the sets of all tables named `table`.
-pub(super) async fn parts(table: String) -> io::Result<Vec<Part>> {
+pub(super) async fn parts(table: String) -> io::Result<Vec<NftChainOrSet>> {
     const KINDS: [(&str, u16, u16, u16); 2] = [
         ("chain", NFT_MSG_GETCHAIN, NFTA_CHAIN_TABLE, NFTA_CHAIN_NAME),
         ("set", NFT_MSG_GETSET, NFTA_SET_TABLE, NFTA_SET_NAME),
@@ -127,8 +127,10 @@ pub(super) async fn parts(table: String) -> io::Result<Vec<Part>> {
                     if text(table_attribute) == Some(table.as_str())
                         && let Some(name) = text(name_attribute)
                     {
-                        parts
-                            .push(Part { place: format!("{kind} {keyword} {table}"), name: name.to_owned() });
+                        parts.push(NftChainOrSet {
+                            place: format!("{kind} {keyword} {table}"),
+                            name: name.to_owned(),
+                        });
                     }
                 })?;
             }
@@ -163,25 +165,25 @@ pub(super) async fn has_nat_chain() -> io::Result<bool> {
 /// Opens a netlink socket and runs `read` on a blocking thread. The thread is needed because closing the socket waits
 /// for nftables' commit lock (`nft_rcv_nl_event`). On a busy host, that wait can outlast the leader's lease.
 pub(super) async fn ask<T: Send + 'static>(
-    read: impl FnOnce(&Netlink) -> io::Result<T> + Send + 'static,
+    read: impl FnOnce(&NetfilterSocket) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let open_and_read = move || {
         fault!("relay.netfilter");
         let socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
         socket.set_nonblocking(true)?;
-        read(&Netlink(socket))
+        read(&NetfilterSocket(socket))
     };
     tokio::task::spawn_blocking(open_and_read).await?
 }
 
-pub(super) struct Netlink(Socket);
+pub(super) struct NetfilterSocket(Socket);
 
-impl Netlink {
+impl NetfilterSocket {
     /// The key and the remaining lifetime of each element of a set. The result is empty if the set does not exist.
     pub(super) fn elements(
         &self,
-        family: Family,
+        family: IpFamily,
         table: &str,
         set: &str,
     ) -> io::Result<Vec<(Vec<u8>, Duration)>> {
@@ -267,9 +269,9 @@ pub(super) fn address(bytes: &[u8]) -> Option<std::net::IpAddr> {
 }
 
 /// A netlink socket that is notified whenever an nftables rule or set changes.
-pub(super) struct Changes(TokioSocket);
+pub(super) struct NftChangeMonitor(TokioSocket);
 
-impl Changes {
+impl NftChangeMonitor {
     pub(super) fn subscribe() -> io::Result<Self> {
         let socket = TokioSocket::new(NETLINK_NETFILTER)?;
         socket.socket_ref().bind_auto()?;

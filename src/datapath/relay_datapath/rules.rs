@@ -24,11 +24,11 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use super::device::{self, Mac, Segments};
-use super::leg::Leg;
+use super::device::{self, MacAddress, MaxSegmentSizes};
+use super::leg::TunnelLeg;
 use super::sets::{self, ENTERED, SEARCHING, turn_on};
-use super::{Family, Peer, message};
-use vipd_model::{Name, Secret, Vip};
+use super::{IpFamily, RelayPeer, message};
+use vipd_model::{Name, TunnelSecret, Vip};
 
 /// A hook priority that runs before the host's `raw` rules (-300), so that they cannot drop vipd's messages.
 const BEFORE_FIREWALL: i32 = -350;
@@ -46,18 +46,18 @@ const INNER_TYPE: &str = "@th,224,16";
 
 /// The inputs from which the rules are generated.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Rules {
-    pub(super) own: Peer,
-    pub(super) secret: Secret,
+pub(super) struct RelayRuleset {
+    pub(super) own: RelayPeer,
+    pub(super) secret: TunnelSecret,
     pub(super) vips: Vec<Vip>,
-    pub(super) others: BTreeSet<Peer>,
+    pub(super) others: BTreeSet<RelayPeer>,
     /// The interfaces on which packets from the VPC arrive.
     pub(super) outside: Vec<String>,
     /// The interface in `outside` on which forwarded packets are delivered.
     pub(super) entry: Option<String>,
     /// The VXLAN device's MAC address. A packet with this destination MAC address came through the tunnel.
-    pub(super) mac: Mac,
-    pub(super) segments: Segments,
+    pub(super) mac: MacAddress,
+    pub(super) segments: MaxSegmentSizes,
     /// True if the host uses destination NAT. nftables' `socket` expression does not find translated connections.
     pub(super) has_nat: bool,
     /// True if the host tracks connections. Its firewall may then drop packets that belong to no known connection.
@@ -80,16 +80,16 @@ pub(super) fn port(table: &str) -> Option<u16> {
     table.strip_prefix("vipd_")?.parse().ok()
 }
 
-impl Rules {
+impl RelayRuleset {
     /// Returns the IP versions that need a table, which are all versions that a VIP or the tunnel uses.
-    pub(super) fn families(&self) -> BTreeSet<Family> {
-        self.vips.iter().map(|vip| vip.ip()).chain([self.own.address.ip()]).map(Family::of).collect()
+    pub(super) fn families(&self) -> BTreeSet<IpFamily> {
+        self.vips.iter().map(|vip| vip.ip()).chain([self.own.address.ip()]).map(IpFamily::of).collect()
     }
 
     /// Returns a script that replaces the rules in one transaction. The sets keep their elements, so forwarding is not
     /// interrupted.
     pub(super) fn script(&self) -> String {
-        self.families().into_iter().map(|family| Table::new(self, family).script()).collect()
+        self.families().into_iter().map(|family| NftTableGenerator::new(self, family).script()).collect()
     }
 
     /// Returns true if the chain or set `name` belongs to a member that these rules do not know. A member's chains and
@@ -106,16 +106,17 @@ impl Rules {
     pub(super) fn reassembly_script(&self) -> String {
         let name = table(self.own.address.port());
         let rule = chain("reassembly", "meta l4proto tcp tproxy to :1\n");
-        let of_family = |family| format!("table {} {name} {{\n{rule}}}\n", Table::new(self, family).ip);
+        let of_family =
+            |family| format!("table {} {name} {{\n{rule}}}\n", NftTableGenerator::new(self, family).ip);
         self.families().into_iter().map(of_family).collect()
     }
 }
 
 /// Generates the table for one IP version, and holds the nftables expressions that its rules share. Each version has
 /// its own table, because nftables can forward a packet only from a table of the family `ip` or `ip6`.
-struct Table<'a> {
-    rules: &'a Rules,
-    family: Family,
+struct NftTableGenerator<'a> {
+    rules: &'a RelayRuleset,
+    family: IpFamily,
     port: u16,
     /// The next four fields hold the nftables syntax for the IP protocol, the TTL, the ICMP "too big" error, and
     /// non-initial fragments.
@@ -133,16 +134,16 @@ struct Table<'a> {
     flow: String,
 }
 
-impl<'a> Table<'a> {
-    fn new(rules: &'a Rules, family: Family) -> Self {
+impl<'a> NftTableGenerator<'a> {
+    fn new(rules: &'a RelayRuleset, family: IpFamily) -> Self {
         let (ip, ttl, too_big, later_fragment) = match family {
-            Family::V4 => {
+            IpFamily::V4 => {
                 ("ip", "ip ttl", "icmp type destination-unreachable icmp code 4", "ip frag-off & 0x1fff != 0")
             }
-            Family::V6 => ("ip6", "ip6 hoplimit", "icmpv6 type packet-too-big", "frag frag-off != 0"),
+            IpFamily::V6 => ("ip6", "ip6 hoplimit", "icmpv6 type packet-too-big", "frag frag-off != 0"),
         };
         let vips: Vec<IpAddr> =
-            rules.vips.iter().map(|vip| vip.ip()).filter(|ip| Family::of(*ip) == family).collect();
+            rules.vips.iter().map(|vip| vip.ip()).filter(|ip| IpFamily::of(*ip) == family).collect();
         let port = rules.own.address.port();
         // nftables rejects an empty set, so use the VXLAN device as a placeholder.
         let outside = if rules.outside.is_empty() { &[device::name(port)][..] } else { &rules.outside };
@@ -154,7 +155,7 @@ impl<'a> Table<'a> {
             ttl,
             too_big,
             later_fragment,
-            is_tcp: if family == Family::V4 { "ip protocol tcp" } else { "ip6 nexthdr tcp" },
+            is_tcp: if family == IpFamily::V4 { "ip protocol tcp" } else { "ip6 nexthdr tcp" },
             vips: (!vips.is_empty()).then(|| any_of(vips)),
             outside: any_of(outside.iter().map(|name| format!("\"{name}\""))),
             flow: format!("{ip} saddr . tcp sport . {ip} daddr . tcp dport"),
@@ -179,17 +180,21 @@ impl<'a> Table<'a> {
     /// traffic is accepted within the first two rules of each chain. More rules are evaluated if the host uses NAT.
     fn hooks(&self) -> String {
         let Self { ip, ttl, is_tcp, port, .. } = self;
-        let (mac, lowest_leg) = (self.rules.mac, Leg::TTLS.start());
+        let (mac, lowest_leg) = (self.rules.mac, TunnelLeg::TTLS.start());
         let ports = any_of(self.rules.others.iter().map(|other| other.address.port()).chain([*port]));
         let mut arriving = format!("udp dport {port} goto tunnel_port\n");
         let mut leaving = format!("{ttl} < {lowest_leg} {is_tcp} tcp flags & (syn | rst) == 0 accept\n");
         let own_messages = format!("udp dport {ports} goto own_messages\n");
         let mut tracked = String::new();
         if let Some(vips) = &self.vips {
-            arriving += &format!("{ttl} {}-{} ether daddr {mac} goto probe\n", Leg::Answer, Leg::OwnProbe);
+            arriving += &format!(
+                "{ttl} {}-{} ether daddr {mac} goto probe\n",
+                TunnelLeg::Answer,
+                TunnelLeg::OwnProbe
+            );
             let at_rest = self.at_rest(vips);
             let mut sort = format!("{ip} daddr {vips} goto vip\nether daddr {mac} drop\n");
-            if self.family == Family::V4 {
+            if self.family == IpFamily::V4 {
                 sort += &format!("ip saddr {vips} goto for_local_client\n");
             }
             if self.rules.has_nat {
@@ -207,7 +212,7 @@ impl<'a> Table<'a> {
                  {own_messages}\
                  {ttl} {lowest_leg}-{} {ip} daddr {vips} oifname != \"{}\" drop\n\
                  {ip} saddr {vips} meta l4proto tcp goto response\n",
-                Leg::TTLS.end(),
+                TunnelLeg::TTLS.end(),
                 device::name(*port)
             );
         } else {
@@ -219,10 +224,10 @@ impl<'a> Table<'a> {
     }
 
     /// Returns the fast-path rules, which accept a client's packet when no search is needed. The other chains would
-    /// reach the same verdict in more steps. Packets from the tunnel never match, because their TTL is in `Leg::TTLS`.
+    /// reach the same verdict in more steps. Packets from the tunnel never match, because their TTL is in `TunnelLeg::TTLS`.
     fn at_rest(&self, vips: &str) -> String {
         let Self { ip, ttl, is_tcp, outside, flow, .. } = self;
-        let is_from_client = format!("{ip} daddr {vips} {ttl} < {} {is_tcp}", Leg::TTLS.start());
+        let is_from_client = format!("{ip} daddr {vips} {ttl} < {} {is_tcp}", TunnelLeg::TTLS.start());
         let stays = format!("meta protocol != @{SEARCHING} {flow} != @elsewhere");
         let mut rules = format!("{is_from_client} tcp flags & syn == 0 {stays} accept\n");
         // Add a fast path for SYNs, except with NAT. There the socket lookup would never match a SYN's destination
@@ -244,7 +249,7 @@ impl<'a> Table<'a> {
         if let Some(vips) = &self.vips {
             arriving += &format!("ether daddr {} goto message\n{ip} daddr {vips} drop\n", rules.mac);
         }
-        if self.family == Family::of(rules.own.address.ip()) {
+        if self.family == IpFamily::of(rules.own.address.ip()) {
             let others = rules.others.iter().map(|other| other.address.ip());
             let members = any_of(others.chain([message::own_host(&rules.own).ip()]));
             arriving += &self.admission(&members);
@@ -267,17 +272,17 @@ impl<'a> Table<'a> {
         if !own.is_unspecified() {
             text += &format!("{ip} daddr != {own} fib daddr type local drop\n");
         }
-        let macs = rules.others.iter().chain([&rules.own]).map(|member| Mac::of(&member.name));
+        let macs = rules.others.iter().chain([&rules.own]).map(|member| MacAddress::of(&member.name));
         let is_from_kernel: String = macs.map(|mac| format!("{INNER_SOURCE} != {mac:#x} ")).collect();
-        for Peer { name, address, .. } in &rules.others {
-            let (source, mac) = (address.ip(), Mac::of(name));
+        for RelayPeer { name, address, .. } in &rules.others {
+            let (source, mac) = (address.ip(), MacAddress::of(name));
             text += &format!("{ip} saddr {source} {is_from_kernel}{INNER_SOURCE} set {mac:#x}\n");
         }
-        let types = any_of(rules.vips.iter().map(|vip| Family::of(vip.ip()).ether_type()));
+        let types = any_of(rules.vips.iter().map(|vip| IpFamily::of(vip.ip()).ether_type()));
         text + &format!(
             "{ip} saddr {members} {INNER_DESTINATION} {:#x} {INNER_TYPE} {types} {INNER_DESTINATION} set {:#x} accept\n\
              fib daddr type local drop\n",
-            Mac::of(&rules.own.name),
+            MacAddress::of(&rules.own.name),
             rules.mac,
         )
     }
@@ -285,31 +290,32 @@ impl<'a> Table<'a> {
     /// Returns the chains that send a packet into the tunnel. There is one `to-NAME` chain for each member. The
     /// `to_sender` chain selects the member by the packet's source MAC address.
     fn exits(&self) -> String {
-        let exit = |name: &str, other: &Peer| {
+        let exit = |name: &str, other: &RelayPeer| {
             chain(&format!("to-{name}"), &format!("dup to {}\ndrop\n", self.gateway(other)))
         };
-        let back =
-            self.each_member(|name, other| format!("ether saddr {} goto to-{name}\n", Mac::of(&other.name)));
+        let back = self.each_member(|name, other| {
+            format!("ether saddr {} goto to-{name}\n", MacAddress::of(&other.name))
+        });
         self.each_member(exit) + &chain("to_sender", &(back + "drop\n"))
     }
 
     /// Returns the final statements of a rule, which send the packet to the member `name`.
-    fn send(&self, name: &str, leg: Leg) -> String {
+    fn send(&self, name: &str, leg: TunnelLeg) -> String {
         format!("{} set {} goto to-{name}\n", self.ttl, leg.ttl_before_dup())
     }
 
     /// Rules that send the packet to the member that takes new connections. No rule matches if that member is this
     /// host.
-    fn send_to_new(&self, leg: Leg) -> String {
+    fn send_to_new(&self, leg: TunnelLeg) -> String {
         self.each_member(|name, _| format!("meta protocol @new-{name} {}", self.send(name, leg)))
     }
 
-    fn gateway(&self, other: &Peer) -> IpAddr {
+    fn gateway(&self, other: &RelayPeer) -> IpAddr {
         device::gateway(self.port, self.family, &other.name)
     }
 
     /// Calls `text` for each of the other members in name order, and concatenates the results.
-    fn each_member(&self, text: impl Fn(&str, &Peer) -> String) -> String {
+    fn each_member(&self, text: impl Fn(&str, &RelayPeer) -> String) -> String {
         self.rules.others.iter().map(|other| text(other.name.as_str(), other)).collect()
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{
-    ANSWER_LIFETIME, Family, HANDSHAKE_GRACE, HOLDER_LIFETIME, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer,
-    STALL_LIFETIME, TRAFFIC_LIFETIME,
+    ANSWER_LIFETIME, HANDSHAKE_GRACE, HOLDER_LIFETIME, IpFamily, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE,
+    RelayPeer, STALL_LIFETIME, TRAFFIC_LIFETIME,
 };
 
 /// While this switch is on, every packet without a local socket starts a search among the other members.
@@ -58,8 +58,8 @@ const FLOWS_MAX: usize = 1 << 20;
 /// up space until the kernel garbage-collects them.
 const SMALL_SET_SIZE: usize = 4096;
 
-pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
-    let address = if family == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
+pub(super) fn declarations(family: IpFamily, others: &BTreeSet<RelayPeer>) -> String {
+    let address = if family == IpFamily::V4 { "ipv4_addr" } else { "ipv6_addr" };
     let flow = format!("{address} . inet_service . {address} . inet_service");
     let flows = |name: &str, lifetime| set(name, &flow, lifetime, FLOWS_MAX);
     let mut sets = vec![
@@ -94,7 +94,7 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
         switch(STALLED, STALL_LIFETIME),
     ];
     // Each of the other members gets one switch for each role that `Directions` can give it.
-    for Peer { name, .. } in others {
+    for RelayPeer { name, .. } in others {
         sets.push(switch(&format!("new-{name}"), NEW_TARGET_LIFETIME));
         sets.extend(
             ["spare", "likely", "holds"].map(|role| switch(&format!("{role}-{name}"), HOLDER_LIFETIME)),

@@ -10,42 +10,42 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::conntrack::{self, Nat};
-use super::device::{self, Device};
-use super::netfilter::{self, Changes, Part, Table};
-use super::rules::{self, Rules};
-use super::{Family, Host, Peer, RelayError, filters, nft};
+use super::conntrack::{self, NatUsage};
+use super::device::{self, VxlanDevice};
+use super::netfilter::{self, NftChainOrSet, NftChangeMonitor, NftTable};
+use super::rules::{self, RelayRuleset};
+use super::{IpFamily, RelayError, RelayHostSettings, RelayPeer, filters, nft};
 use vipd_model::Vip;
 use vipd_net::loops::outside_interfaces;
-use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, LinkChanges, RETRY_PAUSE};
+use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, LinkChangeMonitor, RETRY_PAUSE};
 
 #[derive(Debug)]
-pub(super) struct Upkeep {
-    host: Host,
-    state: Mutex<State>,
+pub(super) struct RelayInstaller {
+    host: RelayHostSettings,
+    state: Mutex<RelayInstallerState>,
     /// Notified when the kernel's directions may have been lost or replaced.
     pub(super) reloaded: Notify,
 }
 
 #[derive(Default, Debug)]
-struct State {
-    others: BTreeSet<Peer>,
+struct RelayInstallerState {
+    others: BTreeSet<RelayPeer>,
     /// `None` unless the device and the rules are fully installed.
-    installed: Option<Installed>,
+    installed: Option<InstalledRelay>,
     /// Holds the task that watches the kernel for changes. Empty until the first installation has succeeded.
     watcher: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct Installed {
-    rules: Rules,
+struct InstalledRelay {
+    rules: RelayRuleset,
     /// The device as read back from the kernel after the installation. `listing` holds the rules that were read back.
-    device: Option<Device>,
+    device: Option<VxlanDevice>,
     listing: Vec<u8>,
     is_guarded: bool,
 }
 
-impl Installed {
+impl InstalledRelay {
     /// Adds or removes the filter that drops outgoing TCP resets unless the nftables rules have approved them. A
     /// failure is not fatal, because forwarding works without this filter. Adding the filter can fail if the interface
     /// has an incompatible queueing discipline.
@@ -60,13 +60,13 @@ impl Installed {
     }
 }
 
-impl Upkeep {
-    pub(super) fn new(host: Host) -> Self {
+impl RelayInstaller {
+    pub(super) fn new(host: RelayHostSettings) -> Self {
         Self { host, state: Mutex::default(), reloaded: Notify::new() }
     }
 
     /// Installs the device and the rules for relaying to `others`, and keeps them installed.
-    pub(super) async fn keep(self: &Arc<Self>, others: BTreeSet<Peer>) -> Result<(), RelayError> {
+    pub(super) async fn keep(self: &Arc<Self>, others: BTreeSet<RelayPeer>) -> Result<(), RelayError> {
         let mut state = self.state.lock().await;
         state.others = others;
         if !state.watcher.is_empty() {
@@ -92,7 +92,7 @@ impl Upkeep {
 
     pub(super) async fn close(&self) -> Result<(), RelayError> {
         let mut state = self.state.lock().await;
-        *state = State::default();
+        *state = RelayInstallerState::default();
         let others = self.remove_other_ports().await;
         remove(self.port()).await.and(others)
     }
@@ -103,13 +103,13 @@ impl Upkeep {
 
     /// Compares the kernel's state with the desired state, and reinstalls everything if they differ. Returns the
     /// maximum time to wait before the next comparison.
-    async fn reconcile(&self, state: &mut State) -> Result<Duration, RelayError> {
+    async fn reconcile(&self, state: &mut RelayInstallerState) -> Result<Duration, RelayError> {
         let own = self.host.peer();
         let device = device::adopt_or_create(&self.host.cluster, &own).await?;
         let nat = conntrack::nat().await.map_err(RelayError::of_rules)?;
         let outside = outside().await?;
         let entry = outside.iter().find(|name| **name == self.host.interface).or(outside.first()).cloned();
-        let rules = Rules {
+        let rules = RelayRuleset {
             own: own.clone(),
             secret: self.host.secret,
             vips: self.usable_vips(entry.as_ref()),
@@ -118,11 +118,11 @@ impl Upkeep {
             entry,
             mac: device.mac,
             segments: device::segments(&own, &state.others),
-            has_nat: nat == Nat::InUse,
+            has_nat: nat == NatUsage::InUse,
             is_tracking: conntrack::is_tracking(),
         };
         let listing = self.listing().await?;
-        let is_intact = |installed: &Installed| {
+        let is_intact = |installed: &InstalledRelay| {
             installed.rules == rules
                 && installed.device.as_ref() == Some(&device)
                 && installed.listing == listing
@@ -137,20 +137,20 @@ impl Upkeep {
             }
         }
         // Poll more often while NAT is unused, because no event announces that the host has begun to track connections.
-        Ok(if nat == Nat::Unused { RETRY_PAUSE } else { LISTING_INTERVAL })
+        Ok(if nat == NatUsage::Unused { RETRY_PAUSE } else { LISTING_INTERVAL })
     }
 
-    async fn install(&self, device: &Device, rules: Rules) -> Result<Installed, RelayError> {
+    async fn install(&self, device: &VxlanDevice, rules: RelayRuleset) -> Result<InstalledRelay, RelayError> {
         // Set up the gateways before loading the rules, because the rules forward packets to those gateways.
-        device.connect(&rules.others, &rules.vips.iter().map(|vip| Family::of(vip.ip())).collect()).await?;
+        device.connect(&rules.others, &rules.vips.iter().map(|vip| IpFamily::of(vip.ip())).collect()).await?;
         let (tables, families) = (own_tables(self.port()).await, rules.families());
-        let is_unused = |table: &&Table| !families.iter().any(|family| table.is_of(*family));
-        let unused: String = tables.iter().filter(is_unused).map(Table::deletion).collect();
+        let is_unused = |table: &&NftTable| !families.iter().any(|family| table.is_of(*family));
+        let unused: String = tables.iter().filter(is_unused).map(NftTable::deletion).collect();
         match load(unused, &rules).await {
             // Delete our tables and retry. Another version of vipd may have left sets with the same names but different
             // types.
             Err(RelayError::Refused(_)) if !tables.is_empty() => {
-                load(tables.iter().map(Table::deletion).collect(), &rules).await?;
+                load(tables.iter().map(NftTable::deletion).collect(), &rules).await?;
             }
             outcome => outcome?,
         }
@@ -165,7 +165,7 @@ impl Upkeep {
             warn!(%error, "the unused routes and tunnel entries of former members could not be deleted");
         }
         let installed =
-            Installed { rules, device: device::find(self.port()).await?, listing, is_guarded: true };
+            InstalledRelay { rules, device: device::find(self.port()).await?, listing, is_guarded: true };
         installed.apply_guard().await;
         if let Err(error) = delete_former_members(&installed.rules).await {
             warn!(%error, "the unused nftables sets and chains of former members could not be deleted");
@@ -214,7 +214,7 @@ impl Upkeep {
 }
 
 /// Runs `deletions`, and loads the rules in the same transaction.
-async fn load(deletions: String, rules: &Rules) -> Result<(), RelayError> {
+async fn load(deletions: String, rules: &RelayRuleset) -> Result<(), RelayError> {
     let script = deletions + &rules.script();
     if let Err(error) = nft::run(script.clone() + &rules.reassembly_script()).await {
         nft::run(script).await?;
@@ -225,11 +225,14 @@ async fn load(deletions: String, rules: &Rules) -> Result<(), RelayError> {
 
 /// Deletes the chains and sets of former members, which loading the rules leaves in place. This is a transaction of its
 /// own, so that its failure cannot keep the rules from loading.
-async fn delete_former_members(rules: &Rules) -> Result<(), RelayError> {
+async fn delete_former_members(rules: &RelayRuleset) -> Result<(), RelayError> {
     let parts =
         netfilter::parts(rules::table(rules.own.address.port())).await.map_err(RelayError::of_rules)?;
-    let script: String =
-        parts.iter().filter(|part| rules.is_of_former_member(&part.name)).map(Part::deletion).collect();
+    let script: String = parts
+        .iter()
+        .filter(|part| rules.is_of_former_member(&part.name))
+        .map(NftChainOrSet::deletion)
+        .collect();
     if script.is_empty() { Ok(()) } else { nft::run(script).await }
 }
 
@@ -240,12 +243,12 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     filters::remove_guards(port, &if was_installed { outside().await? } else { Vec::new() }).await?;
     let tables = own_tables(port).await;
     if !tables.is_empty() {
-        nft::run(tables.iter().map(Table::deletion).collect()).await?;
+        nft::run(tables.iter().map(NftTable::deletion).collect()).await?;
     }
     device::remove(port).await
 }
 
-async fn own_tables(port: u16) -> Vec<Table> {
+async fn own_tables(port: u16) -> Vec<NftTable> {
     // Treat an error as an empty list, because a kernel without nftables has no tables.
     let tables = netfilter::tables().await.unwrap_or_default();
     tables.into_iter().filter(|table| rules::port(&table.name) == Some(port)).collect()
@@ -259,12 +262,12 @@ async fn outside() -> Result<Vec<String>, RelayError> {
 }
 
 /// Reconciles after each change of the host's rules or interfaces, until the relay is dropped or closed.
-async fn watch(upkeep: Weak<Upkeep>) {
+async fn watch(upkeep: Weak<RelayInstaller>) {
     let mut monitors = None;
     loop {
         // Subscribe before reconciling, so that no change is missed in between.
         if monitors.is_none() {
-            monitors = Changes::subscribe().ok().zip(LinkChanges::subscribe().ok());
+            monitors = NftChangeMonitor::subscribe().ok().zip(LinkChangeMonitor::subscribe().ok());
         }
         let began = Instant::now();
         let Some(upkeep) = upkeep.upgrade() else { return };
@@ -291,7 +294,7 @@ async fn watch(upkeep: Weak<Upkeep>) {
     }
 }
 
-async fn next_change(monitors: &mut Option<(Changes, LinkChanges)>) {
+async fn next_change(monitors: &mut Option<(NftChangeMonitor, LinkChangeMonitor)>) {
     let Some((rules, links)) = monitors else { return std::future::pending().await };
     let is_broken = tokio::select! {
         is_open = links.next() => !is_open,

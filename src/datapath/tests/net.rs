@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vipd_datapath::{Addresses, Interface as _};
+use vipd_datapath::{KernelVipInterface, VipInterface as _};
 use vipd_engine::decide::Permit;
 use vipd_model::Vip;
 use vipd_model::{Epoch, Term, Time};
 use vipd_net::request::{ask, find_interface, is_local};
-use vipd_net::{LoopGuard, NetError, may_configure};
+use vipd_net::{NetlinkError, RoutingLoopGuard, may_configure};
 
 /// Set in the process that is inside.
 const INSIDE: &str = "VIPD_TEST_NETNS";
@@ -79,7 +79,7 @@ async fn shows(shown: &mut Shown, wanted: &[Vip]) {
 fn an_address_comes_stays_and_goes() {
     isolated("an_address_comes_stays_and_goes", || async {
         for a in [vip("192.168.77.10/32"), vip("fd00:77::10/128")] {
-            let (addresses, mut shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+            let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
             assert!(shown.borrow().is_empty());
             for _ in 0..2 {
                 addresses.add(a, &permit()).await.unwrap();
@@ -104,7 +104,7 @@ fn an_address_comes_stays_and_goes() {
 fn an_address_has_its_lifetime_and_each_add_renews_it() {
     isolated("an_address_has_its_lifetime_and_each_add_renews_it", || async {
         for a in [vip("192.168.77.10/32"), vip("fd00:77::10/128")] {
-            let (addresses, mut shown) = Addresses::open("lo", vec![a], 2).await.unwrap();
+            let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a], 2).await.unwrap();
             let left = || entry("lo", a).unwrap()["valid_life_time"].as_u64().unwrap();
             addresses.add(a, &permit()).await.unwrap();
             shows(&mut shown, &[a]).await;
@@ -132,7 +132,7 @@ fn an_address_has_its_lifetime_and_each_add_renews_it() {
 fn a_limit_only_shortens_the_life_of_an_address_that_is_there() {
     isolated("a_limit_only_shortens_the_life_of_an_address_that_is_there", || async {
         for a in [vip("192.168.77.10/32"), vip("fd00:77::10/128")] {
-            let (addresses, mut shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+            let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
             let left = || entry("lo", a).unwrap()["valid_life_time"].as_u64().unwrap();
             addresses.limit(a, Duration::from_secs(1)).await.unwrap();
             assert_eq!(entry("lo", a), None, "it was not there");
@@ -163,7 +163,7 @@ fn without_a_lifetime_an_adopted_address_loses_its_own() {
     isolated("without_a_lifetime_an_adopted_address_loses_its_own", || async {
         for a in [vip("192.168.77.10/32"), vip("fd00:77::10/128")] {
             ip(&format!("addr add {a} dev lo valid_lft 100 preferred_lft 100"));
-            let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+            let (addresses, _shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
             addresses.add(a, &permit()).await.unwrap();
             assert_eq!(entry("lo", a).unwrap()["valid_life_time"], u32::MAX);
         }
@@ -178,7 +178,7 @@ fn fault_70_what_is_there_at_the_start_is_seen_and_can_go() {
         ip("addr add 192.168.77.10/24 dev lo");
         ip("addr add fd00:77::10/64 dev lo nodad");
         ip("addr add 192.168.77.99/32 dev lo");
-        let (addresses, mut shown) = Addresses::open("lo", vec![a, b, other], 0).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a, b, other], 0).await.unwrap();
         assert_eq!(*shown.borrow_and_update(), BTreeSet::from([a, b]));
         addresses.remove(a, drop).await.unwrap();
         shows(&mut shown, &[b]).await;
@@ -192,7 +192,7 @@ fn fault_70_what_is_there_at_the_start_is_seen_and_can_go() {
 fn fault_71_a_deleted_address_is_noticed() {
     isolated("fault_71_a_deleted_address_is_noticed", || async {
         let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
-        let (addresses, mut shown) = Addresses::open("lo", vec![a, b], 0).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a, b], 0).await.unwrap();
         for gone in [a, b] {
             for each in [a, b] {
                 addresses.add(each, &permit()).await.unwrap();
@@ -208,7 +208,7 @@ fn fault_71_a_deleted_address_is_noticed() {
 fn fault_73_a_lost_message_is_a_ground_to_look() {
     isolated("fault_73_a_lost_message_is_a_ground_to_look", || async {
         let a = vip("192.168.77.10/32");
-        let (addresses, mut shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
         addresses.add(a, &permit()).await.unwrap();
         shows(&mut shown, &[a]).await;
         // This thread runs the watcher too: while it waits for `ip`, nobody reads the monitor
@@ -237,9 +237,9 @@ fn fault_74_without_net_admin_every_change_says_so() {
     let drop = ["setpriv", "--bounding-set", "-net_admin", "--inh-caps", "-net_admin"];
     isolated_by(&drop, "fault_74_without_net_admin_every_change_says_so", || async {
         let a = vip("192.168.77.10/32");
-        assert!(matches!(may_configure(), Err(NetError::NotPermitted)));
-        let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
-        assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NotPermitted)));
+        assert!(matches!(may_configure(), Err(NetlinkError::NotPermitted)));
+        let (addresses, _shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
+        assert!(matches!(addresses.add(a, &permit()).await, Err(NetlinkError::NotPermitted)));
         assert!(matches!(addresses.remove(vip("192.168.77.11/32"), |_| {}).await, Ok(())));
     });
 }
@@ -256,7 +256,7 @@ fn an_interface_is_found_by_its_alternative_name() {
     isolated("an_interface_is_found_by_its_alternative_name", || async {
         let a = vip("192.168.77.10/32");
         ip("link property add dev lo altname enp0s5");
-        let (addresses, _shown) = Addresses::open("enp0s5", vec![a], 0).await.unwrap();
+        let (addresses, _shown) = KernelVipInterface::open("enp0s5", vec![a], 0).await.unwrap();
         addresses.add(a, &permit()).await.unwrap();
         assert!(entry("lo", a).is_some());
     });
@@ -271,7 +271,7 @@ fn a_listing_ends_although_changes_keep_interrupting_it() {
             shell("for n in 1 2 3 4; do seq -f \"addr add 10.$n.0.%g/32 dev lo\" 250; done | ip -batch -");
         assert!(fill.wait().unwrap().success());
         let a = vip("192.168.77.10/32");
-        let (addresses, _shown) = Addresses::open("lo", vec![a], 0).await.unwrap();
+        let (addresses, _shown) = KernelVipInterface::open("lo", vec![a], 0).await.unwrap();
         let mut changes = shell(
             "for n in $(seq 500); do ip addr add 10.9.0.1/32 dev lo; ip addr del 10.9.0.1/32 dev lo; done",
         );
@@ -288,8 +288,10 @@ fn a_listing_ends_although_changes_keep_interrupting_it() {
 fn fault_75_a_missing_interface_is_named() {
     isolated("fault_75_a_missing_interface_is_named", || async {
         for name in ["eth7", "a-name-that-is-too-long-for-one"] {
-            let error =
-                Addresses::open(name, vec![vip("192.168.77.10/32")], 0).await.unwrap_err().to_string();
+            let error = KernelVipInterface::open(name, vec![vip("192.168.77.10/32")], 0)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(name), "{error}");
         }
     });
@@ -301,7 +303,7 @@ fn fault_75_an_interface_that_goes_is_noticed_and_one_that_returns_serves() {
         let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
         ip("link add vip0 type veth peer name vip1");
         ip("link set vip0 up");
-        let (addresses, mut shown) = Addresses::open("vip0", vec![a, b], 0).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("vip0", vec![a, b], 0).await.unwrap();
         addresses.add(a, &permit()).await.unwrap();
         addresses.add(b, &permit()).await.unwrap();
         shows(&mut shown, &[a, b]).await;
@@ -310,7 +312,7 @@ fn fault_75_an_interface_that_goes_is_noticed_and_one_that_returns_serves() {
         // A listing that was under way finds the interface, and then no address. The next one finds neither.
         let mut interface = addresses.watch_interface();
         timeout(BOUND, interface.wait_for(|is_there| !is_there)).await.unwrap().unwrap();
-        assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NoInterface(_))));
+        assert!(matches!(addresses.add(a, &permit()).await, Err(NetlinkError::NoInterface(_))));
         addresses.remove(a, drop).await.unwrap();
         ip("link add vip0 type veth peer name vip1");
         addresses.add(a, &permit()).await.unwrap();
@@ -324,7 +326,7 @@ fn fault_75_a_renamed_interface_keeps_the_address_until_it_is_removed() {
     isolated("fault_75_a_renamed_interface_keeps_the_address_until_it_is_removed", || async {
         let a = vip("192.168.77.10/32");
         ip("link add vip0 type veth peer name vip1");
-        let (addresses, mut shown) = Addresses::open("vip0", vec![a], 60).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("vip0", vec![a], 60).await.unwrap();
         addresses.add(a, &permit()).await.unwrap();
         shows(&mut shown, &[a]).await;
         ip("link set vip0 name other0");
@@ -335,7 +337,7 @@ fn fault_75_a_renamed_interface_keeps_the_address_until_it_is_removed() {
         };
         timeout(BOUND, noticed).await.unwrap();
         assert!(shown.borrow().contains(&a));
-        assert!(matches!(addresses.add(a, &permit()).await, Err(NetError::NoInterface(_))));
+        assert!(matches!(addresses.add(a, &permit()).await, Err(NetlinkError::NoInterface(_))));
         ip("addr change 192.168.77.10/32 dev other0 valid_lft 30 preferred_lft 30");
         addresses.renew(a).await.unwrap();
         let left = ip("addr show dev other0");
@@ -355,7 +357,7 @@ fn a_renewal_keeps_the_prefix_length_and_adds_no_second_entry() {
     isolated("a_renewal_keeps_the_prefix_length_and_adds_no_second_entry", || async {
         let a = vip("192.168.77.10/32");
         ip("addr add 192.168.77.10/24 dev lo");
-        let (addresses, _shown) = Addresses::open("lo", vec![a], 60).await.unwrap();
+        let (addresses, _shown) = KernelVipInterface::open("lo", vec![a], 60).await.unwrap();
         let began = std::time::Instant::now();
         addresses.renew(a).await.unwrap();
         let shown = ip("addr show dev lo");
@@ -387,7 +389,7 @@ fn an_ipv6_vip_shows_once_clients_can_connect() {
         delay_ipv6_addresses(Duration::from_millis(200)).await;
         let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
         let port = std::net::TcpListener::bind("[::]:0").unwrap();
-        let (addresses, mut shown) = Addresses::open("eth0", vec![a, b], 0).await.unwrap();
+        let (addresses, mut shown) = KernelVipInterface::open("eth0", vec![a, b], 0).await.unwrap();
 
         ip(&format!("addr add {b} dev eth0"));
         addresses.add(a, &permit()).await.unwrap();
@@ -409,7 +411,7 @@ fn ipv6_vips_that_are_not_set_up_share_one_wait() {
     isolated("ipv6_vips_that_are_not_set_up_share_one_wait", || async {
         delay_ipv6_addresses(Duration::from_mins(1)).await;
         let vips: Vec<Vip> = (1..=16).map(|host| vip(&format!("fd00:77::{host}/128"))).collect();
-        let (_addresses, mut shown) = Addresses::open("eth0", vips.clone(), 0).await.unwrap();
+        let (_addresses, mut shown) = KernelVipInterface::open("eth0", vips.clone(), 0).await.unwrap();
 
         for vip in &vips {
             ip(&format!("addr add {vip} dev eth0"));
@@ -434,7 +436,7 @@ fn an_ipv6_vip_is_no_source_address() {
         };
         let a = vip("2001:db8:77::10/128");
         for lifetime_s in [0, 30] {
-            let (addresses, _shown) = Addresses::open("eth0", vec![a], lifetime_s).await.unwrap();
+            let (addresses, _shown) = KernelVipInterface::open("eth0", vec![a], lifetime_s).await.unwrap();
             addresses.add(a, &permit()).await.unwrap();
             assert_eq!(source(), "2001:db8:1::10");
 
@@ -456,7 +458,7 @@ fn ipv6_that_is_switched_off_is_named() {
     isolated("ipv6_that_is_switched_off_is_named", || async {
         let (a, b) = (vip("192.168.77.10/32"), vip("fd00:77::10/128"));
         std::fs::write("/proc/sys/net/ipv6/conf/lo/disable_ipv6", "1").unwrap();
-        let (addresses, _shown) = Addresses::open("lo", vec![a, b], 0).await.unwrap();
+        let (addresses, _shown) = KernelVipInterface::open("lo", vec![a, b], 0).await.unwrap();
         let error = addresses.add(b, &permit()).await.unwrap_err().to_string();
         assert!(error.contains("net.ipv6.conf.lo.disable_ipv6=0"), "{error}");
         addresses.add(a, &permit()).await.unwrap();
@@ -503,7 +505,7 @@ const V6: &str = "1: from all to fd00:77::10 iif eth0 blackhole proto 77";
 fn fault_77_a_rule_for_each_outside_interface_comes_and_goes() {
     isolated("fault_77_a_rule_for_each_outside_interface_comes_and_goes", || async {
         outside_and_container();
-        let guard = LoopGuard::set(vec![vip("192.168.77.10/32"), vip("fd00:77::10/128")]);
+        let guard = RoutingLoopGuard::set(vec![vip("192.168.77.10/32"), vip("fd00:77::10/128")]);
         black_holes_become(&[V4, V6]).await;
         // Whoever takes one away does not get far.
         ip("rule del pref 1 to 192.168.77.10");
@@ -541,7 +543,7 @@ fn fault_77_what_a_killed_vipd_left_is_adopted_and_what_is_others_stays() {
             "1: from all to 192.168.77.99 iif eth0 blackhole proto 77",
             "9: from all to 192.168.77.10 iif eth0 blackhole",
         ];
-        let guard = LoopGuard::set(vec![vip("192.168.77.10/32")]);
+        let guard = RoutingLoopGuard::set(vec![vip("192.168.77.10/32")]);
         black_holes_become(&[V4, others[0], others[1]]).await;
         guard.lift().await;
         assert_eq!(black_holes(), others);
@@ -552,7 +554,7 @@ fn fault_77_what_a_killed_vipd_left_is_adopted_and_what_is_others_stays() {
 fn the_rule_stays_behind_the_local_tables_wherever_that_is() {
     isolated("the_rule_stays_behind_the_local_tables_wherever_that_is", || async {
         outside_and_container();
-        let _guard = LoopGuard::set(vec![vip("192.168.77.10/32")]);
+        let _guard = RoutingLoopGuard::set(vec![vip("192.168.77.10/32")]);
         black_holes_become(&[V4]).await;
         // As Cilium does it.
         ip("rule add pref 100 lookup local");

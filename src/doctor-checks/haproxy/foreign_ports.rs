@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::finding::{Finding, Level};
-use crate::host::Root;
-use vipd_api::problem::Names;
+use crate::finding::{DoctorFinding, FindingLevel};
+use crate::host::FilesystemRoot;
+use vipd_api::problem::NameList;
 use vipd_config::HealthConfig;
-use vipd_haproxy_cfg::files::{self, Files};
-use vipd_net::survey::Network;
+use vipd_haproxy_cfg::files::{self, HaproxyCfgFiles};
+use vipd_net::survey::HostNetworkSnapshot;
 
-pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> Option<Finding> {
-    let Files { config, unread, .. } = &*files::read_beside(root, health.haproxy_socket.as_deref());
+pub fn foreign_ports(
+    root: &FilesystemRoot,
+    network: &HostNetworkSnapshot,
+    health: &HealthConfig,
+) -> Option<DoctorFinding> {
+    let HaproxyCfgFiles { config, unread, .. } = &*files::read_beside(root, health.haproxy_socket.as_deref());
     if !unread.is_empty() || config.binds().next().is_none() {
         return None;
     }
@@ -20,9 +24,9 @@ pub fn foreign_ports(root: &Root, network: &Network, health: &HealthConfig) -> O
     };
     let listening = network.listeners.iter().map(|socket| socket.address.port());
     let foreign: BTreeSet<u16> = listening.filter(is_foreign).collect();
-    let (first, ports) = (foreign.first()?, Names::of(&foreign));
-    Some(Finding::new(
-        Level::Warn,
+    let (first, ports) = (foreign.first()?, NameList::of(&foreign));
+    Some(DoctorFinding::new(
+        FindingLevel::Warn,
         "other-process",
         format!(
             "another process listens on the declared {} {ports}: HAProxy's configuration has no such bind line",

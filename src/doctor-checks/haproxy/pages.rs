@@ -3,16 +3,19 @@
 //! A rule that tests the backend's servers comes first. Otherwise HAProxy sends the backend's 503 page, and the frontend's only if
 //! the backend has none.
 
-use crate::host::Root;
-use vipd_haproxy_cfg::{Config, Frontend, Known, Page, Proxy, Response, error_file_closes};
+use crate::host::FilesystemRoot;
+use vipd_haproxy_cfg::{
+    FallbackTarget, FrontendSection, HaproxyLocalResponse, MaybeKnown, ParsedHaproxyCfg, ProxySection,
+    error_file_closes,
+};
 
 /// Returns each setting that the backend `name` lacks, with the section or the line that needs it.
 pub(super) fn lacking<'a>(
-    root: &Root,
-    config: &'a Config,
-    frontends: &[&'a Frontend],
+    root: &FilesystemRoot,
+    config: &'a ParsedHaproxyCfg,
+    frontends: &[&'a FrontendSection],
     name: &'a str,
-    backend: &'a Proxy,
+    backend: &'a ProxySection,
 ) -> Vec<(&'static str, &'a str)> {
     let leading_there = frontends.iter().filter(|frontend| may_use(frontend, name));
     let mut frontends = Vec::from_iter(leading_there.map(|frontend| &*frontend.proxy));
@@ -22,12 +25,12 @@ pub(super) fn lacking<'a>(
     }
     let mut lacking = Vec::new();
     for frontend in frontends {
-        let clients = Clients { root, config, frontend, name };
+        let clients = BackendOutageScenario { root, config, frontend, name };
         let mut gets_503 = true;
         for section in [frontend, backend] {
             for fallback in section.fallbacks.iter().filter(|fallback| fallback.backend == name) {
                 gets_503 &= !fallback.takes_all;
-                if clients.are_closed_by_fallback(section, &fallback.page) == Some(false) {
+                if clients.are_closed_by_fallback(section, &fallback.target) == Some(false) {
                     lacking.push(("Connection: close in the 503 page of the rule", &*fallback.place));
                 }
             }
@@ -42,8 +45,8 @@ pub(super) fn lacking<'a>(
 }
 
 /// Returns true if the frontend may send clients to `backend`, or depends on its servers.
-fn may_use(frontend: &Frontend, backend: &str) -> bool {
-    let Proxy { settings, used_backends, fallbacks, .. } = &*frontend.proxy;
+fn may_use(frontend: &FrontendSection, backend: &str) -> bool {
+    let ProxySection { settings, used_backends, fallbacks, .. } = &*frontend.proxy;
     let Some(default_backend) = &settings.default_backend else { return true };
     let mut used = used_backends.iter().chain(default_backend).chain([&frontend.name]);
     used.any(|name| name == backend || name.contains(['%', '$']))
@@ -51,27 +54,27 @@ fn may_use(frontend: &Frontend, backend: &str) -> bool {
 }
 
 /// The clients of one frontend, while the backend `name` has no server.
-struct Clients<'a> {
-    root: &'a Root,
-    config: &'a Config,
-    frontend: &'a Proxy,
+struct BackendOutageScenario<'a> {
+    root: &'a FilesystemRoot,
+    config: &'a ParsedHaproxyCfg,
+    frontend: &'a ProxySection,
     name: &'a str,
 }
 
-impl Clients<'_> {
+impl BackendOutageScenario<'_> {
     /// `page` is that of a rule in `section`.
-    fn are_closed_by_fallback(&self, section: &Proxy, page: &Page) -> Known<bool> {
+    fn are_closed_by_fallback(&self, section: &ProxySection, page: &FallbackTarget) -> MaybeKnown<bool> {
         match page {
-            Page::Own(response) => self.are_closed_by(section, response),
-            Page::Backend(name) => self.are_closed_by_backend(name),
-            Page::DefaultBackend => match section.settings.default_backend.as_ref()? {
+            FallbackTarget::Own(response) => self.are_closed_by(section, response),
+            FallbackTarget::Backend(name) => self.are_closed_by_backend(name),
+            FallbackTarget::DefaultBackend => match section.settings.default_backend.as_ref()? {
                 Some(name) => self.are_closed_by_backend(name),
                 None => self.are_closed_by_503(section),
             },
         }
     }
 
-    fn are_closed_by_backend(&self, name: &str) -> Known<bool> {
+    fn are_closed_by_backend(&self, name: &str) -> MaybeKnown<bool> {
         let backend = self.config.backend(name)?;
         if let Some(response) = backend.settings.response.as_ref()? {
             return self.are_closed_by(backend, response);
@@ -86,27 +89,29 @@ impl Clients<'_> {
         )
     }
 
-    fn are_closed_by_503(&self, backend: &Proxy) -> Known<bool> {
+    fn are_closed_by_503(&self, backend: &ProxySection) -> MaybeKnown<bool> {
         let page = match self.config.page_503(backend)? {
             Some(own) => Some(own),
             None => self.config.page_503(self.frontend)?,
         };
-        self.are_closed_by(backend, page.unwrap_or(&Response::MayKeep))
+        self.are_closed_by(backend, page.unwrap_or(&HaproxyLocalResponse::MayKeep))
     }
 
     /// The result is unknown for an error file that vipd cannot read.
-    fn are_closed_by(&self, section: &Proxy, response: &Response) -> Known<bool> {
+    fn are_closed_by(&self, section: &ProxySection, response: &HaproxyLocalResponse) -> MaybeKnown<bool> {
         if self.are_always_closed(section)? {
             return Some(true);
         }
         match response {
-            Response::Closes => Some(true),
-            Response::File(path) => Some(error_file_closes(&self.root.read(path.strip_prefix('/')?)?)),
-            Response::MayKeep | Response::Imported(_) => Some(false),
+            HaproxyLocalResponse::Closes => Some(true),
+            HaproxyLocalResponse::File(path) => {
+                Some(error_file_closes(&self.root.read(path.strip_prefix('/')?)?))
+            }
+            HaproxyLocalResponse::MayKeep | HaproxyLocalResponse::Imported(_) => Some(false),
         }
     }
 
-    fn are_always_closed(&self, section: &Proxy) -> Known<bool> {
+    fn are_always_closed(&self, section: &ProxySection) -> MaybeKnown<bool> {
         let frontend = &self.frontend.settings;
         Some(frontend.has_httpclose? || frontend.closes_always? || section.settings.closes_always?)
     }

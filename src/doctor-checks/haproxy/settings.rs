@@ -5,23 +5,26 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{is_wanted, pages};
-use crate::finding::{Finding, Level};
-use crate::host::Root;
-use vipd_api::problem::Names;
+use crate::finding::{DoctorFinding, FindingLevel};
+use crate::host::FilesystemRoot;
+use vipd_api::problem::NameList;
 use vipd_config::HealthConfig;
-use vipd_haproxy_cfg::files::{self, Files};
-use vipd_haproxy_cfg::{Config, Frontend, Known, Mode, Proxy, Server, Settings};
+use vipd_haproxy_cfg::files::{self, HaproxyCfgFiles};
+use vipd_haproxy_cfg::{
+    BackendServerOptions, FrontendSection, MaybeKnown, ParsedHaproxyCfg, ProxyMode, ProxySection,
+    ProxySectionSettings,
+};
 
 /// Keepalives that begin later than this, or a longer `tcp-ut`, leave connections hanging for longer than clients wait.
 const HANG_MAX: Duration = Duration::from_mins(1);
 
 /// Judges the service's frontends, and the backends whose failure moves clients: the required ones, or the only one.
-pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
-    let Files { config, unread, .. } = &*files::read(root);
+pub fn lacking_settings(root: &FilesystemRoot, health: &HealthConfig) -> Option<DoctorFinding> {
+    let HaproxyCfgFiles { config, unread, .. } = &*files::read(root);
     if !unread.is_empty() {
         return None;
     }
-    let mut frontends: Vec<&Frontend> = config.services().collect();
+    let mut frontends: Vec<&FrontendSection> = config.services().collect();
     frontends
         .retain(|of| of.binds.iter().any(|bind| bind.is_public() && is_wanted(bind, &health.service_ports)));
     let mut backends: Vec<&str> = config.backends.keys().collect();
@@ -42,15 +45,18 @@ pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
     }
     for name in backends {
         let Some(backend) = config.backend(name) else { continue };
-        for (setting, place) in (Watched { root, config, frontends: &frontends, name, backend }).lacking() {
+        for (setting, place) in
+            (WatchedBackend { root, config, frontends: &frontends, name, backend }).lacking()
+        {
             lacking.entry(setting).or_default().push(place);
         }
     }
-    let parts =
-        Vec::from_iter(lacking.iter().map(|(setting, names)| format!("{setting} in {}", Names::of(names))));
+    let parts = Vec::from_iter(
+        lacking.iter().map(|(setting, names)| format!("{setting} in {}", NameList::of(names))),
+    );
     (!parts.is_empty()).then(|| {
-        Finding::new(
-            Level::Warn,
+        DoctorFinding::new(
+            FindingLevel::Warn,
             "haproxy-settings",
             format!("haproxy.cfg lacks {}", parts.join("; ")),
             "after a move, open connections may hang, or go on failing on this member",
@@ -59,12 +65,12 @@ pub fn lacking_settings(root: &Root, health: &HealthConfig) -> Option<Finding> {
     })
 }
 
-fn has_keepalives(settings: &Settings, kernel_idle: Known<Duration>) -> Known<bool> {
+fn has_keepalives(settings: &ProxySectionSettings, kernel_idle: MaybeKnown<Duration>) -> MaybeKnown<bool> {
     Some(settings.has_keepalives? && settings.keepalive_idle?.or(kernel_idle)? <= HANG_MAX)
 }
 
 /// After a reload, HAProxy's old worker checks no server. Only the kernel can then end its connections to a lost one.
-fn may_hang(server: &Server) -> bool {
+fn may_hang(server: &BackendServerOptions) -> bool {
     match server.user_timeout {
         None => false,
         Some(None) => true,
@@ -73,15 +79,15 @@ fn may_hang(server: &Server) -> bool {
 }
 
 /// A backend whose failure moves clients.
-struct Watched<'a> {
-    root: &'a Root,
-    config: &'a Config,
-    frontends: &'a [&'a Frontend],
+struct WatchedBackend<'a> {
+    root: &'a FilesystemRoot,
+    config: &'a ParsedHaproxyCfg,
+    frontends: &'a [&'a FrontendSection],
     name: &'a str,
-    backend: &'a Proxy,
+    backend: &'a ProxySection,
 }
 
-impl<'a> Watched<'a> {
+impl<'a> WatchedBackend<'a> {
     /// Returns each lacking setting, with the section or the line that needs it.
     fn lacking(&self) -> Vec<(&'static str, &'a str)> {
         let servers = || self.backend.servers.iter();
@@ -93,10 +99,10 @@ impl<'a> Watched<'a> {
         if servers().all(|server| server.shuts_sessions_down == Some(false)) {
             lacking.push(("on-marked-down shutdown-sessions", self.name));
         }
-        if self.backend.settings.mode == Some(Mode::Tcp) && servers().any(may_hang) {
+        if self.backend.settings.mode == Some(ProxyMode::Tcp) && servers().any(may_hang) {
             lacking.push(("tcp-ut 20s on each server line (not on default-server)", self.name));
         }
-        if self.backend.settings.mode != Some(Mode::Http) {
+        if self.backend.settings.mode != Some(ProxyMode::Http) {
             return lacking;
         }
         if servers().all(|server| self.has_protocol_check(server) == Some(false)) {
@@ -111,20 +117,21 @@ impl<'a> Watched<'a> {
         lacking
     }
 
-    fn has_protocol_check(&self, server: &Server) -> Known<bool> {
+    fn has_protocol_check(&self, server: &BackendServerOptions) -> MaybeKnown<bool> {
         let Some((name, _)) = server.tracked(self.name)? else {
             return Some(server.has_own_check? || self.backend.settings.has_protocol_check?);
         };
         let tracked = self.config.backend(name)?;
-        let is_plain =
-            |server: &Server| server.has_own_check == Some(false) && server.tracked(name) == Some(None);
+        let is_plain = |server: &BackendServerOptions| {
+            server.has_own_check == Some(false) && server.tracked(name) == Some(None)
+        };
         Some(tracked.settings.has_protocol_check? || !tracked.servers.iter().all(is_plain))
     }
 }
 
-fn keeps_http2(frontend: &Frontend) -> bool {
+fn keeps_http2(frontend: &FrontendSection) -> bool {
     let settings = &frontend.proxy.settings;
-    settings.mode == Some(Mode::Http)
+    settings.mode == Some(ProxyMode::Http)
         && settings.rejects_without_servers == Some(false)
         && frontend.binds.iter().any(|bind| bind.may_speak_http2)
 }

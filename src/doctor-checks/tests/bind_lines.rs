@@ -1,7 +1,7 @@
 //! Tests common forms of HAProxy's `bind` lines, each with the sockets that HAProxy opens for it.
 
 use super::host::{Host, check_bind, haproxy_host, vip};
-use crate::finding::Level;
+use crate::finding::FindingLevel;
 use crate::{haproxy, service_ports};
 
 /// Returns a host that serves port 80 and has the additional configuration `more`.
@@ -9,7 +9,7 @@ fn web_host(more: &str, sockets: &[&str]) -> Host {
     haproxy_host(&format!("frontend web\n  bind *:80\n{more}\n"), &[&["0.0.0.0:80"], sockets].concat())
 }
 
-fn files_finding(host: &Host) -> Option<crate::finding::Finding> {
+fn files_finding(host: &Host) -> Option<crate::finding::DoctorFinding> {
     haproxy::inspect(&host.root(), &super::settings::health(), None).loaded.finding()
 }
 
@@ -40,24 +40,39 @@ fn harmless_lines_are_ok() {
     ];
     for (more, sockets) in cases {
         let found = check_bind(&web_host(more, sockets));
-        assert_eq!(found.level, Level::Ok, "{more}: {found:?}");
+        assert_eq!(found.level, FindingLevel::Ok, "{more}: {found:?}");
     }
 }
 
 #[test]
 fn harmful_lines_are_named() {
     let the_vip = "which is the VIP, net.ipv4.ip_nonlocal_bind is 0";
-    let cases: &[(&str, &[&str], Level, &str)] = &[
-        (" bind \"${UNKNOWN}:81\"", &["192.168.77.10:81"], Level::Fail, the_vip),
-        (" bind vip.example.com:81", &["192.168.77.10:81"], Level::Fail, the_vip),
-        (".if 1\n bind 192.168.77.10:81\n.endif", &["192.168.77.10:81"], Level::Fail, "has no transparent"),
-        (" bind 192.168.77.10:81 # transparent", &[], Level::Fail, "has no transparent"),
-        (" bind *:81 interface lo", &["0.0.0.0:81 lo"], Level::Warn, "on interface lo"),
-        (" bind :::81", &["[::]:81 v6only"], Level::Warn, ":::81 v6only"),
-        (" bind \"$LISTEN\"", &[], Level::Warn, "not checked"),
-        (" bind *:81\nbackend b\n disabled", &[], Level::Warn, "nobody listens there"),
-        ("defaults\n disabled\nlisten l\n enabled\n bind *:81", &[], Level::Warn, "nobody listens there"),
-        ("defaults\n disabled\ndefaults\nlisten l\n bind *:81", &[], Level::Warn, "nobody listens there"),
+    let cases: &[(&str, &[&str], FindingLevel, &str)] = &[
+        (" bind \"${UNKNOWN}:81\"", &["192.168.77.10:81"], FindingLevel::Fail, the_vip),
+        (" bind vip.example.com:81", &["192.168.77.10:81"], FindingLevel::Fail, the_vip),
+        (
+            ".if 1\n bind 192.168.77.10:81\n.endif",
+            &["192.168.77.10:81"],
+            FindingLevel::Fail,
+            "has no transparent",
+        ),
+        (" bind 192.168.77.10:81 # transparent", &[], FindingLevel::Fail, "has no transparent"),
+        (" bind *:81 interface lo", &["0.0.0.0:81 lo"], FindingLevel::Warn, "on interface lo"),
+        (" bind :::81", &["[::]:81 v6only"], FindingLevel::Warn, ":::81 v6only"),
+        (" bind \"$LISTEN\"", &[], FindingLevel::Warn, "not checked"),
+        (" bind *:81\nbackend b\n disabled", &[], FindingLevel::Warn, "nobody listens there"),
+        (
+            "defaults\n disabled\nlisten l\n enabled\n bind *:81",
+            &[],
+            FindingLevel::Warn,
+            "nobody listens there",
+        ),
+        (
+            "defaults\n disabled\ndefaults\nlisten l\n bind *:81",
+            &[],
+            FindingLevel::Warn,
+            "nobody listens there",
+        ),
     ];
     for (more, sockets, level, words) in cases {
         let found = check_bind(&web_host(more, sockets));
@@ -66,7 +81,7 @@ fn harmful_lines_are_named() {
     for (cfg, sockets) in
         [("bind *:80 interface lo", &["0.0.0.0:80 lo"][..]), ("listen l\n disabled\n bind *:80", &[])]
     {
-        assert_eq!(check_bind(&haproxy_host(cfg, sockets)).level, Level::Fail, "{cfg}");
+        assert_eq!(check_bind(&haproxy_host(cfg, sockets)).level, FindingLevel::Fail, "{cfg}");
     }
 }
 
@@ -75,7 +90,7 @@ fn binding_one_of_two_interfaces_warns() {
     let mut host = haproxy_host("bind *:80 interface ens5\n", &["0.0.0.0:80 ens5"]);
     host.1.outside.push("ens6".to_owned());
     let found = check_bind(&host);
-    assert!(found.level == Level::Warn && found.why.contains("ens6"), "{found:?}");
+    assert!(found.level == FindingLevel::Warn && found.why.contains("ens6"), "{found:?}");
 }
 
 #[test]
@@ -115,11 +130,11 @@ fn only_a_vip_without_any_declared_port_is_blocked() {
         (found.level, found.blocks.is_some())
     };
     let host = web_host(" bind 10.0.1.10:81", &["10.0.1.10:81"]);
-    assert_eq!(judge(&host, &[80]), (Level::Ok, false));
-    assert_eq!(judge(&host, &[80, 81]), (Level::Warn, false));
-    assert_eq!(judge(&host, &[81]), (Level::Fail, true));
+    assert_eq!(judge(&host, &[80]), (FindingLevel::Ok, false));
+    assert_eq!(judge(&host, &[80, 81]), (FindingLevel::Warn, false));
+    assert_eq!(judge(&host, &[81]), (FindingLevel::Fail, true));
     let with_own_port = web_host(" bind 10.0.1.10:81", &["10.0.1.10:81", "192.168.77.10:82"]);
-    assert_eq!(judge(&with_own_port, &[81]), (Level::Warn, false));
+    assert_eq!(judge(&with_own_port, &[81]), (FindingLevel::Warn, false));
 }
 
 #[test]
@@ -127,7 +142,7 @@ fn an_unread_file_proves_no_outage() {
     let host = haproxy_host("bind 10.0.1.10:81", &["10.0.1.10:81", "0.0.0.0:80"])
         .with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0-f\0/srv/more\0");
     let found = check_bind(&host);
-    assert!(found.level == Level::Ok && found.blocks.is_none(), "{found:?}");
+    assert!(found.level == FindingLevel::Ok && found.blocks.is_none(), "{found:?}");
     assert!(files_finding(&host).unwrap().finding.contains("has not read /srv/more"));
     let host = host.with("srv/more/README", "");
     assert!(check_bind(&host).blocks.is_some(), "the directory has no file for HAProxy");
@@ -146,7 +161,7 @@ fn a_large_file_is_read_whole_or_not_at_all() {
     assert!(whole.blocks.is_none() && whole.finding.contains("binds 10.0.1.10:81"), "{whole:?}");
     assert_eq!(of_files, None);
     let (unread, of_files) = check(64);
-    assert!(unread.level == Level::Ok && unread.blocks.is_none(), "{unread:?}");
+    assert!(unread.level == FindingLevel::Ok && unread.blocks.is_none(), "{unread:?}");
     assert!(of_files.unwrap().finding.contains("its limit is 64 MiB"));
 }
 
@@ -193,15 +208,15 @@ fn a_syslog_port_has_to_serve_the_vip_only_if_it_is_declared() {
     let level = |ports: &[u16]| {
         haproxy::bind_for_ports(&host.root(), &host.1, &[vip()], &ports.iter().copied().collect())[0].level
     };
-    assert_eq!([level(&[]), level(&[80])], [Level::Ok; 2]);
-    assert_ne!(level(&[80, 514]), Level::Ok);
+    assert_eq!([level(&[]), level(&[80])], [FindingLevel::Ok; 2]);
+    assert_ne!(level(&[80, 514]), FindingLevel::Ok);
 }
 
 #[test]
 fn an_inherited_socket_may_have_any_port() {
     let host = haproxy_host("bind fd@3\nlisten stats\n bind 10.0.1.10:81", &["0.0.0.0:80", "10.0.1.10:81"]);
     let found = check_bind(&host);
-    assert!(found.level == Level::Ok && found.blocks.is_none(), "{found:?}");
+    assert!(found.level == FindingLevel::Ok && found.blocks.is_none(), "{found:?}");
     assert_eq!(
         haproxy::ports(&host.root()).unwrap().pop(),
         Some(81..=81),

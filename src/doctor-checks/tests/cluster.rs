@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::address;
 use crate::cluster::judge;
-use crate::finding::Level;
-use vipd_api::problem::Kind;
+use crate::finding::FindingLevel;
+use vipd_api::problem::ProblemKind;
 use vipd_api::proto::{self, Problem};
 
 fn member(letter: char) -> proto::Member {
@@ -59,16 +59,16 @@ fn each_problem_of_status_appears_once() {
     members[1].health = "unhealthy".into();
     members[2] = proto::Member { health: "unhealthy".into(), serves_some_vips: true, ..member('c') };
     for (kind, expected) in [
-        (Kind::Unhealthy, &["fail az-b haproxy: it", "warn az-c haproxy: it"][..]),
-        (Kind::HaproxyCannotServe, &["fail az-b haproxy: it", "fail az-c haproxy: it"]),
-        (Kind::RouteMissing, &["fail  routes: it"]),
-        (Kind::LearnerLingers, &["warn  members: it"]),
-        (Kind::ClonedHost, &["warn  status: it"]),
-        (Kind::Disk, &[]),
+        (ProblemKind::Unhealthy, &["fail az-b haproxy: it", "warn az-c haproxy: it"][..]),
+        (ProblemKind::HaproxyCannotServe, &["fail az-b haproxy: it", "fail az-c haproxy: it"]),
+        (ProblemKind::RouteMissing, &["fail  routes: it"]),
+        (ProblemKind::LearnerLingers, &["warn  members: it"]),
+        (ProblemKind::ClonedHost, &["warn  status: it"]),
+        (ProblemKind::Disk, &[]),
     ] {
         let mut status = status(members.clone());
         status.add_problem(Problem::new(kind, "it").of_members(["az-b", "az-c"]));
-        status.add_problem(Problem::new(Kind::TooOld, "az-a is too old"));
+        status.add_problem(Problem::new(ProblemKind::TooOld, "az-a is too old"));
         assert_eq!(problems(&status), [expected, &["fail  configuration: az-a is too old"]].concat());
     }
 }
@@ -90,7 +90,7 @@ fn a_former_owner_may_keep_the_address() {
     };
     let level =
         |connections| address(&status(three_members()), &former(connections)).map(|found| found.level);
-    assert_eq!([level(3), level(0)], [Some(Level::Ok), Some(Level::Warn)]);
+    assert_eq!([level(3), level(0)], [Some(FindingLevel::Ok), Some(FindingLevel::Warn)]);
 }
 
 #[test]

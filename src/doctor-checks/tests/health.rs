@@ -1,7 +1,7 @@
 //! Tests the doctor's findings about the health checks.
 
 use super::host::Host;
-use crate::finding::Level;
+use crate::finding::FindingLevel;
 use crate::health::{ask_for_backends_once, checks, missing_socket, undeclared_backends};
 use vipd_config::HealthConfig;
 use vipd_model::Health;
@@ -19,14 +19,14 @@ fn every_kind_of_check_counts() {
         [(SOCKET, "admin.sock"), (TCP, "127.0.0.1:80"), ("[health.checks.sql]", "check sql")]
     {
         let found = checks(&config(health), &Health::Healthy.into()).unwrap();
-        assert!(found.level == Level::Ok && found.finding.contains(words), "{found:?}");
+        assert!(found.level == FindingLevel::Ok && found.finding.contains(words), "{found:?}");
     }
 }
 
 #[test]
 fn a_live_process_alone_is_not_ok() {
     for health in [String::new(), format!("{SOCKET}haproxy_serving = false")] {
-        assert_eq!(checks(&config(&health), &Health::Healthy.into()).unwrap().level, Level::Warn);
+        assert_eq!(checks(&config(&health), &Health::Healthy.into()).unwrap().level, FindingLevel::Warn);
     }
 }
 
@@ -35,8 +35,8 @@ fn a_missing_socket_fails_without_other_checks() {
     let level =
         |host: &Host, health: &str| missing_socket(&host.root(), &config(health)).map(|found| found.level);
     let host = Host::new();
-    assert_eq!(level(&host, SOCKET), Some(Level::Fail));
-    assert_eq!(level(&host, &format!("{SOCKET}{TCP}")), Some(Level::Warn));
+    assert_eq!(level(&host, SOCKET), Some(FindingLevel::Fail));
+    assert_eq!(level(&host, &format!("{SOCKET}{TCP}")), Some(FindingLevel::Warn));
     assert_eq!(level(&host.with("run/haproxy/admin.sock", ""), SOCKET), None);
 }
 

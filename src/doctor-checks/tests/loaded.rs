@@ -8,9 +8,9 @@ use rustix::thread::{Uid, set_thread_uid};
 
 use super::host::{Host, haproxy_host};
 use super::settings::{EXAMPLE, health};
-use crate::haproxy::{self, Loaded};
-use vipd_haproxy_cfg::Doubt;
-use vipd_model::GroupId;
+use crate::haproxy::{self, CfgLoadState};
+use vipd_haproxy_cfg::HaproxyCfgUncertainty;
+use vipd_model::ClusterId;
 
 const FILE: &str = "etc/haproxy/haproxy.cfg";
 const VARIABLES: &str = "etc/default/haproxy";
@@ -39,25 +39,25 @@ fn far_future() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1 << 33)
 }
 
-fn before_reload(host: &Host) -> Loaded {
+fn before_reload(host: &Host) -> CfgLoadState {
     haproxy::inspect(&host.root(), &health(), Some(UNIX_EPOCH)).loaded
 }
 
-fn after_reload(host: &Host) -> Loaded {
+fn after_reload(host: &Host) -> CfgLoadState {
     haproxy::inspect(&host.root(), &health(), Some(far_future())).loaded
 }
 
 fn checksum(host: &Host) -> Option<String> {
     let digest = haproxy::inspect(&host.root(), &health(), Some(far_future())).digest?;
-    Some(digest.checksum(GroupId(1)))
+    Some(digest.checksum(ClusterId(1)))
 }
 
 #[test]
 fn haproxy_has_to_be_newer_than_its_files() {
     let host = debian(EXAMPLE);
-    assert_eq!(before_reload(&host), Loaded::No(format!("/{FILE}")));
-    assert_eq!(after_reload(&host), Loaded::Yes);
-    assert_eq!(haproxy::inspect(&host.root(), &health(), None).loaded, Loaded::NoProcess);
+    assert_eq!(before_reload(&host), CfgLoadState::No(format!("/{FILE}")));
+    assert_eq!(after_reload(&host), CfgLoadState::Yes);
+    assert_eq!(haproxy::inspect(&host.root(), &health(), None).loaded, CfgLoadState::NoProcess);
 }
 
 #[test]
@@ -66,23 +66,29 @@ fn a_broken_file_is_still_haproxys() {
         [String::new(), EXAMPLE.replace("global", "globl"), EXAMPLE.replace("admin.sock", "other.sock")]
     {
         let host = debian(&cfg);
-        assert_eq!(before_reload(&host), Loaded::No(format!("/{FILE}")));
+        assert_eq!(before_reload(&host), CfgLoadState::No(format!("/{FILE}")));
         assert_eq!(
             after_reload(&host),
-            Loaded::Unknown(Doubt::OtherSocket),
+            CfgLoadState::Unknown(HaproxyCfgUncertainty::OtherSocket),
             "HAProxy has loaded another file"
         );
         assert_eq!(checksum(&host), None);
     }
     let deleted = debian(EXAMPLE);
     std::fs::remove_file(deleted.path(FILE)).unwrap();
-    assert_eq!(before_reload(&deleted), Loaded::No(format!("/{FILE}")));
-    assert_eq!(after_reload(&deleted), Loaded::Unknown(Doubt::Unread(vec![format!("/{FILE}")])));
+    assert_eq!(before_reload(&deleted), CfgLoadState::No(format!("/{FILE}")));
+    assert_eq!(
+        after_reload(&deleted),
+        CfgLoadState::Unknown(HaproxyCfgUncertainty::Unread(vec![format!("/{FILE}")]))
+    );
 }
 
 #[test]
 fn a_guessed_path_is_never_vouched_for() {
-    assert_eq!(after_reload(&haproxy_host(EXAMPLE, &[])), Loaded::Unknown(Doubt::Guessed));
+    assert_eq!(
+        after_reload(&haproxy_host(EXAMPLE, &[])),
+        CfgLoadState::Unknown(HaproxyCfgUncertainty::Guessed)
+    );
     for lines in [
         "ExecStart=/usr/bin/docker run -v /etc/haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg haproxy",
         "ExecStart=/usr/bin/podman run image /usr/sbin/haproxy -f /etc/haproxy/haproxy.cfg",
@@ -93,8 +99,8 @@ fn a_guessed_path_is_never_vouched_for() {
         "BindReadOnlyPaths=/srv/haproxy:/etc/haproxy",
     ] {
         let host = debian(EXAMPLE).with(DROP_IN, &format!("[Service]\n{lines}\n"));
-        assert_eq!(after_reload(&host), Loaded::Unknown(Doubt::Guessed), "{lines}");
-        assert_eq!(before_reload(&host), Loaded::Unknown(Doubt::Guessed), "{lines}");
+        assert_eq!(after_reload(&host), CfgLoadState::Unknown(HaproxyCfgUncertainty::Guessed), "{lines}");
+        assert_eq!(before_reload(&host), CfgLoadState::Unknown(HaproxyCfgUncertainty::Guessed), "{lines}");
         assert_eq!(checksum(&host), None, "{lines}");
     }
 }
@@ -122,10 +128,10 @@ fn a_visible_process_has_to_see_the_same_files() {
     let host = debian(EXAMPLE).with("proc/7/cmdline", "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0");
     // The link leads to this machine's root directory, which does not have the fake host's file.
     symlink("/", host.path("proc/7/root")).unwrap();
-    assert_eq!(after_reload(&host), Loaded::Unknown(Doubt::Guessed));
+    assert_eq!(after_reload(&host), CfgLoadState::Unknown(HaproxyCfgUncertainty::Guessed));
     std::fs::remove_file(host.path("proc/7/root")).unwrap();
     symlink("/var/lib/haproxy", host.path("proc/7/root")).unwrap();
-    assert_eq!(after_reload(&host), Loaded::Yes, "a worker in its chroot");
+    assert_eq!(after_reload(&host), CfgLoadState::Yes, "a worker in its chroot");
 }
 
 #[test]
@@ -140,16 +146,19 @@ fn a_check_of_a_new_file_is_no_haproxy() {
 fn the_unit_has_to_run_with_its_present_settings() {
     let host = with_directory(debian(EXAMPLE)).with(DROP_IN, "[Service]\nLimitNOFILE=9999\n");
     std::fs::create_dir_all(host.path("run/systemd/units")).unwrap();
-    assert_eq!(after_reload(&host), Loaded::Unknown(Doubt::UnitStopped));
-    assert_eq!(haproxy::inspect(&host.root(), &health(), None).loaded, Loaded::NoProcess);
+    assert_eq!(after_reload(&host), CfgLoadState::Unknown(HaproxyCfgUncertainty::UnitStopped));
+    assert_eq!(haproxy::inspect(&host.root(), &health(), None).loaded, CfgLoadState::NoProcess);
 
     symlink("0123abcd", host.path("run/systemd/units/invocation:haproxy.service")).unwrap();
     let write = |path: &str| File::open(host.path(path)).unwrap().set_modified(far_future()).unwrap();
     write(DROP_IN);
-    assert_eq!(after_reload(&host), Loaded::Yes, "the drop-in sets no argument");
+    assert_eq!(after_reload(&host), CfgLoadState::Yes, "the drop-in sets no argument");
     for path in [VARIABLES, UNIT] {
         write(path);
-        assert_eq!(after_reload(&host), Loaded::Unknown(Doubt::UnitChanged(format!("/{path}"))));
+        assert_eq!(
+            after_reload(&host),
+            CfgLoadState::Unknown(HaproxyCfgUncertainty::UnitChanged(format!("/{path}")))
+        );
     }
 }
 
@@ -167,14 +176,14 @@ fn a_unit_may_write_its_own_variables_as_it_starts() {
         symlink("0123abcd", &link).unwrap();
         let written = link.symlink_metadata().unwrap().modified().unwrap() + Duration::from_secs(delay_s);
         File::open(host.path(file)).unwrap().set_modified(written).unwrap();
-        assert_eq!(after_reload(&host) == Loaded::Yes, is_known, "{lines} {delay_s}");
+        assert_eq!(after_reload(&host) == CfgLoadState::Yes, is_known, "{lines} {delay_s}");
     }
 }
 
 #[test]
 fn a_subdirectory_is_no_file_of_haproxy() {
     let host = with_directory(debian(EXAMPLE)).with("etc/haproxy/conf.d/old.cfg/a.cfg", "backend old\n");
-    assert_eq!(after_reload(&host), Loaded::Yes);
+    assert_eq!(after_reload(&host), CfgLoadState::Yes);
 }
 
 #[test]
@@ -225,11 +234,11 @@ fn whatever_vipd_may_not_read_is_named_with_its_remedy() {
         set_mode(path, 0);
         let (loaded, at_install) =
             unprivileged(|| (after_reload(&host), haproxy::unknown_under_unit(&host.root())));
-        assert_eq!(loaded, Loaded::Unknown(Doubt::Closed(vec![format!("/{path}")])));
+        assert_eq!(loaded, CfgLoadState::Unknown(HaproxyCfgUncertainty::Closed(vec![format!("/{path}")])));
         assert_eq!(at_install, loaded.finding());
         assert!(at_install.unwrap().mend.contains(&format!("chgrp haproxy /{path} &&")), "{path}");
         set_mode(path, 0o755);
-        assert_eq!(unprivileged(|| after_reload(&host)), Loaded::Yes, "{path}");
+        assert_eq!(unprivileged(|| after_reload(&host)), CfgLoadState::Yes, "{path}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::finding::{Finding, Level};
+use crate::finding::{DoctorFinding, FindingLevel};
 use crate::service_ports::judge;
 use vipd_api::proto;
 
@@ -57,40 +57,40 @@ impl Group {
 
     /// Asserts that the member has exactly one finding, and that it has `level` and contains `words`.
     #[track_caller]
-    fn assert_finding(&self, name: &str, level: Level, words: &str) {
+    fn assert_finding(&self, name: &str, level: FindingLevel, words: &str) {
         let all = judge(self.1.members.iter().find(|m| m.name == name).unwrap(), &self.1, &self.0);
-        let fits = |f: &Finding| f.level == level && format!("{} {}", f.finding, f.why).contains(words);
+        let fits = |f: &DoctorFinding| f.level == level && format!("{} {}", f.finding, f.why).contains(words);
         assert!(all.len() == 1 && all.iter().all(fits), "{all:?}");
     }
 }
 
 #[test]
 fn one_observer_proves_a_port() {
-    Group::new().with_probe("c", "b").assert_finding("b", Level::Ok, "c connected to 10.0.2.10:80");
+    Group::new().with_probe("c", "b").assert_finding("b", FindingLevel::Ok, "c connected to 10.0.2.10:80");
 }
 
 #[test]
 fn closed_ports_are_compared_across_members() {
-    Group::new().assert_finding("b", Level::Warn, "no member accepts such a connection");
-    Group::new().with_probe("b", "a").assert_finding("b", Level::Warn, "another member accepts");
+    Group::new().assert_finding("b", FindingLevel::Warn, "no member accepts such a connection");
+    Group::new().with_probe("b", "a").assert_finding("b", FindingLevel::Warn, "another member accepts");
 }
 
 #[test]
 fn an_unprobed_member_is_a_warning() {
     let mut group = Group::new();
     group.1.members[1].service_ports.clear();
-    group.assert_finding("b", Level::Warn, "offers no port to the probes");
+    group.assert_finding("b", FindingLevel::Warn, "offers no port to the probes");
     let mut ports = port_list(VIP, [80]);
     ports.ports[0].vip_only = true;
-    group.with_ports("b", Some(ports)).assert_finding("b", Level::Warn, "binds only the VIP");
+    group.with_ports("b", Some(ports)).assert_finding("b", FindingLevel::Warn, "binds only the VIP");
 }
 
 #[test]
 fn ports_missing_on_a_standby_are_named() {
     let group = Group::new().with_probe("a", "b");
     let group = group.with_ports("a", Some(port_list(VIP, [80, 443])));
-    group.assert_finding("b", Level::Warn, "does not listen for 192.168.77.10 port 443");
-    group.with_ports("a", Some(port_list(VIP, [443]))).assert_finding("b", Level::Fail, "port 443");
+    group.assert_finding("b", FindingLevel::Warn, "does not listen for 192.168.77.10 port 443");
+    group.with_ports("a", Some(port_list(VIP, [443]))).assert_finding("b", FindingLevel::Fail, "port 443");
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn findings_name_the_source_and_unprobed_ports() {
         let ports = proto::ServicePorts { to_probe: to_probe.into(), derived, ..port_list(VIP, [80]) };
         Group::new().with_probe("a", "b").with_ports("b", Some(ports))
     };
-    with(&[80], true).assert_finding("b", Level::Ok, "service ports: 80, derived from haproxy.cfg");
-    with(&[80], false).assert_finding("b", Level::Ok, "service ports: 80, from health.service_ports");
-    with(&[80, 5432, 5433], true).assert_finding("b", Level::Warn, "port 5432, 5433 cannot be probed");
+    with(&[80], true).assert_finding("b", FindingLevel::Ok, "service ports: 80, derived from haproxy.cfg");
+    with(&[80], false).assert_finding("b", FindingLevel::Ok, "service ports: 80, from health.service_ports");
+    with(&[80, 5432, 5433], true).assert_finding("b", FindingLevel::Warn, "port 5432, 5433 cannot be probed");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_standby_may_lack_an_undeclared_port() {
     let owners = proto::ServicePorts { to_probe: vec![80], ..port_list(VIP, [80, 9101]) };
     Group::new().with_probe("a", "b").with_ports("a", Some(owners)).assert_finding(
         "b",
-        Level::Ok,
+        FindingLevel::Ok,
         "connected",
     );
 }

@@ -5,81 +5,81 @@ use std::sync::Arc;
 
 use super::choice::evidence::strikes::LedgerChange;
 use super::fence::lease::Lease;
-use super::lead::claiming::Claiming;
-use super::lead::restart::Restart;
-use super::lead::stop::Stopping;
-use super::operator::membership::Next;
+use super::lead::claiming::ClaimingStage;
+use super::lead::restart::RestartPhase;
+use super::lead::stop::ShutdownState;
+use super::operator::membership::MembershipStep;
 use super::swaps::plan::in_sync;
 use super::{
-    Effect, Engine, Event, Notice, Now, Peer, RaftView, Request, Requested, Role, Stage, Stop, TransferMode,
-    Tunable,
+    ControlRequest, Effect, Engine, Event, LogNotice, OwnershipStage, PeerReport, RaftRole, RaftView,
+    ReloadableSettings, RequestedAction, StepTime, StopScope, TransferMode,
 };
 use crate::ledger::Ledger;
 use vipd_model::route::{CloudError, ObservedRoutes};
 use vipd_model::{Name, Time};
 
 impl Engine {
-    pub(super) fn dispatch(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
+    pub(super) fn dispatch(&mut self, now: StepTime, event: Event, out: &mut Vec<Effect>) {
         match event {
             Event::Tick => {}
             Event::Raft(view) => self.on_raft_changed(now, view),
             Event::Acknowledged { from, term, sent, granted } => {
                 if term == self.raft.term {
                     self.past_leaders.on_acknowledged(from);
-                    self.transfers.on_answer_of(from);
+                    self.transfers.on_response_from(from);
                 }
                 self.lease.acknowledge(term, from, sent, granted);
             }
             Event::Applied { ledger, index } => self.on_applied(now, ledger, index, out),
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(checkup) => {
-                self.rejections.on_checkup(now.time, &checkup);
-                self.answers.on_checkup(now.time, &checkup, self.has_kept_connections());
-                self.new_process.on_checkup(now.time, &checkup, self.lacks_first_checks());
-                self.checkup = checkup;
+                self.rejections.on_health_summary(now.time, &checkup);
+                self.frontend_responses.on_checkup(now.time, &checkup, self.has_kept_connections());
+                self.new_haproxy_process.on_checkup(now.time, &checkup, self.lacks_first_checks());
+                self.health_summary = checkup;
             }
             Event::Disk(disk) => self.disk = disk,
             Event::Addresses(present) => {
-                self.addresses.on_present(present, &self.address_situation(now), &self.settings, out)
+                self.addresses.on_present(present, &self.address_inputs(now), &self.settings, out)
             }
             Event::AddressTried { vip, error } => self.addresses.on_tried(now, vip, error),
             Event::AddressTimedOut { vip, error } => self.addresses.on_timed_out(now, vip, error),
             Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
             Event::Relay(view) => self.relay.on_view(view, out),
-            Event::Peer(name, peer) => self.on_peer_report(now, name, peer, out),
+            Event::PeerReported(name, peer) => self.on_peer_report(now, name, peer, out),
             Event::Ineligible(why) => {
                 // This event comes from a fresh check of the network interface, so it overrides what we inferred from
                 // earlier swaps and reads.
-                self.ec2_access.interface_read();
+                self.ec2_access.on_interface_checked();
                 self.eni_problem = why;
             }
-            Event::InterfaceGone(gone) => self.without_interface = gone,
+            Event::InterfaceGone(gone) => self.missing_interface_error = gone,
             Event::PrivateIps(found) => self.private_ips.on_found(found, &self.settings.elastic_ips),
-            Event::Probed(view) => self.contacts.on_probed(view),
-            Event::Stopping(what) => self.on_stop_signal(now.time, what),
+            Event::PortsProbed(view) => self.contacts.on_probed(view),
+            Event::StopSignaled(what) => self.on_stop_signal(now.time, what),
             Event::HostNotices(all) => self.host_notices.on_read(all),
             Event::ZonesRead(result) => self.zones.on_read(now.time, result),
-            Event::Configured(tunable) => self.on_configured(now, tunable),
+            Event::ConfigReloaded(tunable) => self.on_configured(now, tunable),
             Event::RoutesRead { asked, result } => self.on_routes_read(now, asked, result, out),
             Event::Swapped { swap, epoch, outcome } => self.on_swapped(now, swap, epoch, outcome),
             Event::DryRunEnded { swap, result } => self.permissions.on_dry_run_ended(now, &swap, result, out),
             Event::LeaderDied { term } => self.on_leader_died(term, out),
             Event::Requested(request) => self.on_requested(now, &request, out),
-            Event::MembersChanged(outcome) => self.changing.on_ended(now, outcome, out),
+            Event::MembersChanged(outcome) => self.membership_tracker.on_ended(now, outcome, out),
         }
     }
 
     /// A stop outranks a restart, whichever signal comes first.
-    pub(super) fn on_stop_signal(&mut self, now: Time, what: Stop) {
-        if what > Stop::Restart {
+    pub(super) fn on_stop_signal(&mut self, now: Time, what: StopScope) {
+        if what > StopScope::Restart {
             self.restart = None;
-            self.stopping = Some(Stopping::on_signal(self.stopping, now, what));
-        } else if self.stopping.is_none() {
-            self.restart.get_or_insert(Restart::Announced(now));
+            self.shutdown = Some(ShutdownState::on_signal(self.shutdown, now, what));
+        } else if self.shutdown.is_none() {
+            self.restart.get_or_insert(RestartPhase::Announced(now));
         }
     }
 
-    fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
+    fn on_applied(&mut self, now: StepTime, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
         // After a start, the member applies its own log again, or gets a snapshot. Neither changes anything in the cluster.
         let known_until = match self.first_log_end {
             Some(end) if self.ledger.claim.is_some() => end,
@@ -89,7 +89,7 @@ impl Engine {
             && (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused)
         {
             let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
-            out.push(Effect::Report(Notice::Orders { drained, paused }));
+            out.push(Effect::Notify(LogNotice::OrdersChanged { drained, paused }));
         }
         self.raft.last_index = self.raft.last_index.max(index);
         self.routes.on_applied(now.time, &self.ledger, &ledger);
@@ -97,75 +97,83 @@ impl Engine {
         self.strikes.on_applied(&LedgerChange {
             now: now.time,
             term: self.raft.term,
-            min_hold: self.settings.tunable.min_hold,
+            min_hold: self.settings.reloadable.min_hold,
             known: &self.ledger,
             newer: &ledger,
             failing,
         });
-        self.losses =
-            self.losses.after_moves(&self.facts(), &self.standings, &ledger, self.managed_resources());
+        self.service_losses = self.service_losses.after_moves(
+            &self.facts(),
+            &self.standings,
+            &ledger,
+            self.managed_resources(),
+        );
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);
         if self.routing() != routing && self.ledger.assignment.version > known_until {
-            out.push(Effect::Report(Notice::Routing(self.routing())));
+            out.push(Effect::Notify(LogNotice::RoutingChanged(self.routing())));
         }
     }
 
-    fn on_raft_changed(&mut self, now: Now, view: RaftView) {
+    fn on_raft_changed(&mut self, now: StepTime, view: RaftView) {
         self.first_log_end = self.first_log_end.or((view.last_index > 0).then_some(view.last_index));
         let before = std::mem::replace(&mut self.raft, view);
-        if before.membership != self.raft.membership {
-            self.changing.membership_came(now);
+        if before.membership_version != self.raft.membership_version {
+            self.membership_tracker.on_membership_changed(now);
             self.transfers.forget_removed(&self.raft);
             self.strikes.forget_removed(&self.raft);
         }
         self.addresses.on_term(self.raft.term);
         self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
         if let Some(leader) = self.raft.leader {
-            self.transfers.on_answer_of(leader);
+            self.transfers.on_response_from(leader);
         }
-        if self.raft.role != Role::Leader {
-            self.stage = Stage::Idle;
+        if self.raft.role != RaftRole::Leader {
+            self.stage = OwnershipStage::Idle;
             self.routes.set_contended(BTreeMap::new());
             self.lease = Lease::default();
-        } else if before.role != Role::Leader || before.term != self.raft.term {
+        } else if before.role != RaftRole::Leader || before.term != self.raft.term {
             self.lease = Lease::begin(self.raft.term, now.time);
             self.stage = if self.transfers.were_triggered_in(self.raft.term) {
-                Stage::Transferred { since: now.time }
+                OwnershipStage::Transferred { since: now.time }
             } else {
-                Stage::Claiming(Claiming::begin(now, &self.raft))
+                OwnershipStage::Claiming(ClaimingStage::begin(now, &self.raft))
             };
         }
     }
 
     /// Starts the requested operation, or responds immediately with a refusal.
-    pub(super) fn on_requested(&mut self, now: Now, request: &Request, out: &mut Vec<Effect>) {
-        let begun = match &request.what {
-            Requested::Transfer { to, mode: TransferMode::DryRun, .. } => {
+    pub(super) fn on_requested(&mut self, now: StepTime, request: &ControlRequest, out: &mut Vec<Effect>) {
+        let begun = match &request.action {
+            RequestedAction::Transfer { to, mode: TransferMode::DryRun, .. } => {
                 self.dry_run_transfer(now, request, to.as_ref(), out)
             }
-            Requested::Transfer { to, reason, mode: TransferMode::Do, by } => {
+            RequestedAction::Transfer { to, reason, mode: TransferMode::Execute, initiator: by } => {
                 self.on_transfer_requested(now, request, to.as_ref(), reason, *by, out)
             }
-            Requested::Order(directive) => self
+            RequestedAction::Order(directive) => self
                 .check_order(now.time, request, directive)
                 .map(|()| self.orders.add(now, request, directive)),
-            Requested::Rebalance => self.on_rebalance_requested(now, request, out),
-            Requested::Members(change) => self.check_change(now, request, change).map(|next| match next {
-                Next::Change(change) => out.push(self.changing.begin(change, Some(request.id))),
-                Next::HandOver(transfer) => self.on_requested(now, &transfer, out),
-            }),
+            RequestedAction::Rebalance => self.on_rebalance_requested(now, request, out),
+            RequestedAction::Members(change) => {
+                self.check_membership_request(now, request, change).map(|next| match next {
+                    MembershipStep::Change(change) => {
+                        out.push(self.membership_tracker.begin(change, Some(request.id)))
+                    }
+                    MembershipStep::HandOver(transfer) => self.on_requested(now, &transfer, out),
+                })
+            }
         };
         if let Err(refusal) = begun {
-            out.push(Effect::Answer(request.id, Err(refusal)));
+            out.push(Effect::Respond(request.id, Err(refusal)));
         }
     }
 
     /// Applies reloaded settings. Restarts any read of the routes that is in progress, because the set of tables may
     /// have changed.
-    fn on_configured(&mut self, now: Now, tunable: Tunable) {
-        self.settings.tunable = tunable;
+    fn on_configured(&mut self, now: StepTime, tunable: ReloadableSettings) {
+        self.settings.reloadable = tunable;
         self.routes.restart_read(now.time);
         self.zones.read_again();
     }
@@ -173,26 +181,28 @@ impl Engine {
     /// Stores the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
     /// routes at once. The read tests our own connectivity, because the owner needs to know which members can still
     /// reach EC2.
-    fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer, out: &mut Vec<Effect>) {
-        let known = self.peers.get(&name).and_then(|before| before.too_old);
-        if let Some(release) = peer.too_old.filter(|release| Some(*release) != known) {
-            out.push(Effect::Report(Notice::TooOld(name.clone(), release)));
+    fn on_peer_report(&mut self, now: StepTime, name: Name, mut peer: PeerReport, out: &mut Vec<Effect>) {
+        let known = self.peers.get(&name).and_then(|before| before.too_old_release);
+        if let Some(release) = peer.too_old_release.filter(|release| Some(*release) != known) {
+            out.push(Effect::Notify(LogNotice::PeerTooOld(name.clone(), release)));
         }
-        if let Some(at) = peer.reached {
-            self.ec2_access.on_other_reached(at);
+        if let Some(at) = peer.ec2_reached_at {
+            self.ec2_access.on_peer_reached_ec2(at);
         }
-        let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
-        if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
+        let was_cut_off = self.peers.get(&name).is_some_and(|p| p.ec2_problem.is_some());
+        if peer.ec2_problem.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
             self.routes.read_by(now.time);
         }
         if peer.announces_restart(self.peers.get(&name)) {
-            self.other_restarts.begin(&name, now.time, self.raft.term, out);
+            self.peer_restarts.begin_wait(&name, now.time, self.raft.term, out);
         }
         if let Some(before) = self.peers.get(&name) {
             peer.declared.fill_in(&before.declared);
             // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
             // previous report, in case that vipd exits again.
-            if (peer.quarantined || self.other_restarts.has(&name)) && peer.service_ports.is_empty() {
+            if (peer.is_quarantined || self.peer_restarts.is_waiting_for(&name))
+                && peer.service_ports.is_empty()
+            {
                 peer.service_ports.clone_from(&before.service_ports);
             }
         }
@@ -201,7 +211,7 @@ impl Engine {
 
     fn on_routes_read(
         &mut self,
-        now: Now,
+        now: StepTime,
         asked: Time,
         result: Result<ObservedRoutes, CloudError>,
         out: &mut Vec<Effect>,
@@ -212,35 +222,37 @@ impl Engine {
         match result {
             Ok(observed) => self.on_observed(now, asked, observed, out),
             Err(error) => {
-                self.ec2_access.failed(asked, &error);
+                self.ec2_access.on_read_failed(asked, &error);
                 self.routes.on_read_failed(&error);
             }
         }
         self.routes.plan_next_read(asked, self.read_interval(now));
     }
 
-    fn on_observed(&mut self, now: Now, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
-        self.ec2_access.answered(now.time);
+    fn on_observed(&mut self, now: StepTime, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
+        self.ec2_access.on_read_succeeded(now.time);
         if let Some(eni) = &self.settings.eni {
             self.ec2_access.on_observed(now.time, eni, &observed);
         }
         self.routes.on_observed(asked, observed.clone());
         let fixes = self.fixes(&observed);
-        self.routes.set_wrong(&observed, &fixes, self.is_owner());
+        self.routes.set_wrong_routes(&observed, &fixes, self.is_owner());
         let all_right = in_sync(&fixes, &observed);
-        if self.has_unasked_table() {
+        if self.has_table_with_unread_subnets() {
             self.zones.read_again();
         }
         let managed = self.managed_resources();
         self.permissions.retain(&managed);
         self.routes.note_existing(&observed, &managed);
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
-            Stage::Owning(mut owning) => {
+        self.stage = match std::mem::replace(&mut self.stage, OwnershipStage::Idle) {
+            OwnershipStage::Owning(mut owning) => {
                 self.correct_routes(now, asked, &mut owning, fixes, all_right, out);
-                Stage::Owning(owning)
+                OwnershipStage::Owning(owning)
             }
-            other
-            @ (Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. }) => other,
+            other @ (OwnershipStage::Idle
+            | OwnershipStage::Claiming(_)
+            | OwnershipStage::HandingOver(_)
+            | OwnershipStage::Transferred { .. }) => other,
         };
     }
 }

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    Answer, Change, Exit, Notice, Peer, Permit, ProbePlan, ProbeView, RaftView, Refusal, RelayPlan,
-    RelayView, Request, RequestId, Stop, Tunable,
+    ControlRequest, ControlResponse, ExitReason, LogNotice, MembershipChange, PeerReport, Permit,
+    PortProbePlan, PortProbeView, RaftView, RelayPlan, RelayView, ReloadableSettings, RequestId,
+    RequestRefusal, StopScope,
 };
-use crate::ledger::{Command, Ledger};
-use vipd_model::route::{CloudError, Explanation, ObservedRoutes, Outcome, SubnetZones, Swap};
-use vipd_model::{Checkup, Disk, Epoch, HostNotice, Incarnation, Name, Term, Time, Vip, WallMs};
+use crate::ledger::{Ledger, LedgerCommand};
+use vipd_model::route::{CloudError, ErrorExplanation, ObservedRoutes, RouteSwap, SubnetZones, SwapOutcome};
+use vipd_model::{
+    DiskMeasurements, Epoch, HealthSummary, HostNotice, Incarnation, Name, Term, Time, Vip, WallMs,
+};
 
 /// An input of `Engine::step`.
 #[allow(clippy::large_enum_variant, reason = "the large one is a report, which comes about once a second")]
@@ -33,10 +36,10 @@ pub enum Event {
         index: u64,
     },
     /// The proposal appears to have failed, but the entry may still end up in the log.
-    ProposalFailed(Command),
-    Health(Checkup),
+    ProposalFailed(LedgerCommand),
+    Health(HealthSummary),
     /// The newest measurement of this member's disk.
-    Disk(Disk),
+    Disk(DiskMeasurements),
     /// The VIPs that are on the interface.
     Addresses(BTreeSet<Vip>),
     /// An attempt to add an address, remove it or limit its lifetime has finished. `error` is set if the kernel
@@ -54,42 +57,42 @@ pub enum Event {
     AddressesBlocked(Option<String>),
     /// What the relay's task has found.
     Relay(RelayView),
-    Peer(Name, Peer),
+    PeerReported(Name, PeerReport),
     /// Why this member must not own the VIP; `None` if it may.
-    Ineligible(Option<Explanation>),
+    Ineligible(Option<ErrorExplanation>),
     /// The error if the interface configured for the VIP is missing; `None` if it exists.
     InterfaceGone(Option<String>),
     /// This member's secondary addresses, one for each Elastic IP, or an error if there are not enough.
     PrivateIps(Result<Vec<Ipv4Addr>, String>),
     /// What the probe task has found.
-    Probed(ProbeView),
+    PortsProbed(PortProbeView),
     /// This process has been told to stop.
-    Stopping(Stop),
+    StopSignaled(StopScope),
     /// All notices that AWS has for this host.
     HostNotices(Vec<HostNotice>),
     ZonesRead(Result<SubnetZones, CloudError>),
     /// The configuration was reloaded.
-    Configured(Tunable),
+    ConfigReloaded(ReloadableSettings),
     RoutesRead {
         asked: Time,
         result: Result<ObservedRoutes, CloudError>,
     },
     Swapped {
-        swap: Swap,
+        swap: RouteSwap,
         epoch: Epoch,
-        outcome: Outcome,
+        outcome: SwapOutcome,
     },
     DryRunEnded {
-        swap: Swap,
+        swap: RouteSwap,
         result: Result<(), CloudError>,
     },
     /// This member's lifeline to the leader of `term` has closed, which means that the leader's process has died.
     LeaderDied {
         term: Term,
     },
-    Requested(Request),
+    Requested(ControlRequest),
     /// The pending membership change has completed or failed.
-    MembersChanged(Result<(), Refusal>),
+    MembersChanged(Result<(), RequestRefusal>),
 }
 
 /// An action for the driver. Effects must be executed in order, because an effect may rely on an earlier one having
@@ -100,13 +103,13 @@ pub enum Effect {
     Gate(Option<Permit>),
     /// Append an entry to the log. `Event::ProposalFailed` reports a failure; on success, the entry appears in the
     /// ledger.
-    Propose(Command),
+    Propose(LedgerCommand),
     ReadRoutes,
     /// Read the zones of the subnets that use each route table.
     ReadZones,
-    Swap(Swap, Permit),
+    Swap(RouteSwap, Permit),
     /// Ask EC2 whether this member may make the swap, without making it.
-    DryRun(Swap),
+    DryRun(RouteSwap),
     AddAddress(Vip, Permit),
     /// Add the address without a permit. The most recent owner may do this while the routes still lead to it. With
     /// zonal routing, any member may. Neither case takes clients away from another member.
@@ -121,14 +124,14 @@ pub enum Effect {
     /// Give the relay task a new plan.
     Relay(RelayPlan),
     /// Give the probe task a new plan.
-    Probe(ProbePlan),
+    Probe(PortProbePlan),
     /// Publish a new report now. This member's view of its peers has changed, and the other members are waiting for the
     /// update.
-    Announce,
+    PublishReport,
     /// Transfer Raft's leadership to this voter.
     Transfer(Incarnation),
     /// Stop sending appends for `term` until the time `until`.
-    FallSilent {
+    PauseHeartbeats {
         term: Term,
         until: Time,
     },
@@ -140,16 +143,16 @@ pub enum Effect {
     /// While this is true, start no election, because the owner restarts.
     HoldElections(bool),
     /// Change the membership, one change at a time. `Event::MembersChanged` reports the result.
-    Change(Change),
-    Answer(RequestId, Result<Answer, Refusal>),
-    Report(Notice),
+    ChangeMembership(MembershipChange),
+    Respond(RequestId, Result<ControlResponse, RequestRefusal>),
+    Notify(LogNotice),
     /// The process may exit. Every step emits this effect for as long as exiting is allowed.
-    Exit(Exit),
+    Exit(ExitReason),
 }
 
 /// The time of a step. The wall clock is used only for timestamps in the ledger and for AWS scheduled events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Now {
+pub struct StepTime {
     pub time: Time,
     pub wall: WallMs,
 }

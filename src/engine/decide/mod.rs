@@ -10,7 +10,7 @@
 //!    no longer leader
 //! ```
 //!
-//! The permit is open in `Owning` only, and only while the promises of a quorum last. In `Transferred` it stays closed
+//! The permit is open in `OwningStage` only, and only while the promises of a quorum last. In `Transferred` it stays closed
 //! for the rest of the term, whatever happens (FENCING.md, hole 7).
 //!
 //! [`Engine::step`] uses no clock, IO or randomness. The driver carries out its [`Effect`]s.
@@ -65,143 +65,151 @@ pub mod timing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use choice::evidence::members::Members;
+pub use choice::evidence::members::MemberStates;
 pub use choice::evidence::reachability::PortFinding;
-pub use choice::evidence::reception::Reception;
-pub use choice::place::motives::Rationale;
-pub use choice::place::owner::Waits;
-pub use choice::place::reasons::{Hold, Staying};
-pub use ec2::permissions::{Denied, Permission};
-pub use event::{Effect, Event, Now};
-pub use explain::advice::{Advice, Force, Step, WayOut};
-pub use explain::answers::WithoutServers;
-pub use fence::leader::Leader;
+pub use choice::evidence::reception::ClientReception;
+pub use choice::place::motives::MoveRationale;
+pub use choice::place::owner::DelayedMove;
+pub use choice::place::reasons::{MoveBlocker, StayingClients};
+pub use ec2::permissions::{PermissionDenial, RoutePermission};
+pub use event::{Effect, Event, StepTime};
+pub use explain::advice::{AdvisedCommand, CommandAdvice, ForceRequirement, MoveAdvice};
+pub use explain::answers::NoServerOutcome;
+pub use fence::leader::LocalLeader;
 pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
-pub use fence::promise::{Hearing, Promise};
-pub use fence::voter::{Abstention, Ballot, Voter};
-pub use host::own_sockets::OwnSockets;
+pub use fence::promise::{AppendDecision, Promise};
+pub use fence::voter::{AbstentionReason, LocalVoter, VoteJustification};
+pub use host::own_sockets::ListenerTracker;
 pub use host::relay_status::RelayStatus;
-pub use host::streak::Tally;
-pub use lead::elections::Elections;
-pub use lead::restart::{NoRestart, WaitEnd};
-pub use lead::stop::{Exit, Stop};
-pub use notice::Notice;
-pub use operator::membership::{Change, MemberChange};
-pub use operator::refusal::Refusal;
+pub use host::streak::RequestTally;
+pub use lead::elections::ElectionBackoff;
+pub use lead::restart::{RestartObstacle, RestartWaitOutcome};
+pub use lead::stop::{ExitReason, StopScope};
+pub use notice::LogNotice;
+pub use operator::membership::{MembershipChange, MembershipRequest};
+pub use operator::refusal::RequestRefusal;
 pub use operator::request::{
-    Answer, Directive, Request, RequestId, Requested, RequestedBy, TransferMode, WhilePaused,
+    ControlRequest, ControlResponse, MoveInitiator, OperatorOrder, PausePolicy, RequestId, RequestedAction,
+    TransferMode,
 };
-pub use peers::contacts::{Contact, Ports, ProbePlan, ProbeView};
+pub use peers::contacts::{PeerContact, PortProbePlan, PortProbeView, ProbedPorts};
 pub use peers::presence::absent_after;
-pub use peers::stalls::Stalls;
-pub use raft_view::{RaftView, Role};
-pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
-pub use report::{Aws, Forwarding, Haproxy, Peer, Report, Requests};
-pub use settings::{Settings, Tunable};
-pub use vipd_model::route::Fenced;
+pub use peers::stalls::HaproxyStallTracker;
+pub use raft_view::{RaftRole, RaftView};
+pub use relay_plan::{
+    ProbedHostState, RelayDirections, RelayPlan, RelayReport, RelayView, SocketAction, TunnelProbeResult,
+};
+pub use report::{
+    AwsReport, ForwardingReport, HaproxyReport, MemberReport, PeerReport, RequestFailureReport,
+};
+pub use settings::{MemberSettings, ReloadableSettings};
+pub use vipd_model::route::FencingReason;
 
 use crate::ledger::Ledger;
-use choice::evidence::losses::Losses;
-use choice::evidence::reachability::Reachability;
-use choice::evidence::standing::Standings;
-use choice::evidence::strikes::Strikes;
+use choice::evidence::losses::ServiceLosses;
+use choice::evidence::reachability::LocalPortReachability;
+use choice::evidence::standing::MemberStandings;
+use choice::evidence::strikes::FailureStrikes;
 use ec2::ec2_access::Ec2Access;
 use ec2::elastic::PrivateIps;
-use ec2::permissions::Permissions;
-use ec2::routes::Routes;
-use ec2::zones::Zones;
-use explain::answers::Answers;
-use explain::new_process::NewProcess;
-use host::address::Addresses;
+use ec2::permissions::RoutePermissions;
+use ec2::routes::RouteTracker;
+use ec2::zones::TableZoneTracker;
+use explain::answers::FrontendResponses;
+use explain::new_process::NewHaproxyProcess;
+use host::address::AddressTracker;
 use host::host_notices::HostNotices;
-use host::rejections::Rejections;
-use host::shared_failure::Outdone;
-use lead::claiming::Claiming;
-use lead::handover::{HandingOver, Transfers};
-use lead::owning::Owning;
-use lead::restart::{OtherRestarts, Restart};
-use lead::silence::Silence;
-use lead::stop::Stopping;
-use operator::membership::Changing;
-use operator::orders::Orders;
-use peers::contacts::Contacts;
+use host::rejections::ClientRejections;
+use host::shared_failure::ProxyShortfall;
+use lead::claiming::ClaimingStage;
+use lead::handover::{HandoverStage, LeadershipTransfers};
+use lead::owning::OwningStage;
+use lead::restart::{PeerRestarts, RestartPhase};
+use lead::silence::HeartbeatPause;
+use lead::stop::ShutdownState;
+use operator::membership::MembershipTracker;
+use operator::orders::PendingOrders;
+use peers::contacts::PeerContacts;
 use peers::presence::PastLeaders;
-use relay_plan::Relay;
+use relay_plan::RelayPlanner;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::Explanation;
-use vipd_model::{Checkup, Declared, Disk, Epoch, Health, Ineligible, Name, Routing, Term, Time, Vip};
+use vipd_model::route::ErrorExplanation;
+use vipd_model::{
+    DeclaredService, DiskMeasurements, Epoch, Health, HealthSummary, IneligibilityReason, Name, RoutingMode,
+    Term, Time, Vip,
+};
 
 /// Makes the decisions of one member.
 #[derive(Debug)]
 pub struct Engine {
-    settings: Settings,
+    settings: MemberSettings,
     /// The time of the newest step.
     now: Time,
     /// When `run_passes` was last called.
-    passed: Time,
+    passes_ran_at: Time,
     raft: RaftView,
     past_leaders: PastLeaders,
     ledger: Arc<Ledger>,
     applied: u64,
-    checkup: Checkup,
-    rejections: Rejections,
-    answers: Answers,
-    new_process: NewProcess,
+    health_summary: HealthSummary,
+    rejections: ClientRejections,
+    frontend_responses: FrontendResponses,
+    new_haproxy_process: NewHaproxyProcess,
     /// When the ledger last showed that an Elastic IP may lead to this member.
-    had_elastic_ip: Option<Time>,
+    had_elastic_ip_at: Option<Time>,
     /// The last index of the log when this vipd started.
     first_log_end: Option<u64>,
-    declared: Declared,
-    outdone: Outdone,
-    contacts: Contacts,
-    reachability: Reachability,
-    disk: Disk,
+    declared: DeclaredService,
+    proxy_shortfall: ProxyShortfall,
+    contacts: PeerContacts,
+    port_reachability: LocalPortReachability,
+    disk: DiskMeasurements,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
-    eni_problem: Option<Explanation>,
+    eni_problem: Option<ErrorExplanation>,
     /// The error message if the interface configured for the VIP does not exist on this host.
-    without_interface: Option<String>,
-    peers: BTreeMap<Name, Peer>,
-    addresses: Addresses,
-    routes: Routes,
+    missing_interface_error: Option<String>,
+    peers: BTreeMap<Name, PeerReport>,
+    addresses: AddressTracker,
+    routes: RouteTracker,
     ec2_access: Ec2Access,
-    permissions: Permissions,
-    relay: Relay,
+    permissions: RoutePermissions,
+    relay: RelayPlanner,
     lease: Lease,
     /// When the latest lease expires or expired. Before the first lease, this is the start time of the process. The
     /// delay of `on_quorum_loss = "release"` is measured from this time. It is not measured from when the permit
     /// closed, because during a handover a member has no permit but still holds its lease.
     lease_end: Option<Time>,
-    stage: Stage,
-    transfers: Transfers,
-    published: Option<Permit>,
-    orders: Orders,
-    changing: Changing,
-    /// The epoch of this member's claim. Cleared once `Notice::MoveEnded` has been reported for it.
-    moving: Option<Epoch>,
-    strikes: Strikes,
-    losses: Losses,
-    silence: Silence,
-    standings: Standings,
-    zones: Zones,
+    stage: OwnershipStage,
+    transfers: LeadershipTransfers,
+    published_permit: Option<Permit>,
+    orders: PendingOrders,
+    membership_tracker: MembershipTracker,
+    /// The epoch of this member's claim. Cleared once `LogNotice::MoveEnded` has been reported for it.
+    unreported_move: Option<Epoch>,
+    strikes: FailureStrikes,
+    service_losses: ServiceLosses,
+    heartbeat_pause: HeartbeatPause,
+    standings: MemberStandings,
+    zones: TableZoneTracker,
     private_ips: PrivateIps,
-    stopping: Option<Stopping>,
-    restart: Option<Restart>,
-    other_restarts: OtherRestarts,
+    shutdown: Option<ShutdownState>,
+    restart: Option<RestartPhase>,
+    peer_restarts: PeerRestarts,
     host_notices: HostNotices,
 }
 
 #[allow(clippy::large_enum_variant, reason = "one is held, and it moves a few times a second")]
 #[derive(Debug)]
-pub(crate) enum Stage {
+pub(crate) enum OwnershipStage {
     /// Another member leads, or none does.
     Idle,
     /// This member is the leader, but has not yet claimed the VIP in this term.
-    Claiming(Claiming),
-    Owning(Box<Owning>),
+    Claiming(ClaimingStage),
+    Owning(Box<OwningStage>),
     /// The permit is closed, and the transfer is not triggered yet.
-    HandingOver(Box<HandingOver>),
+    HandingOver(Box<HandoverStage>),
     /// The transfer was triggered in this term.
     Transferred {
         since: Time,
@@ -209,65 +217,65 @@ pub(crate) enum Stage {
 }
 
 impl Engine {
-    pub fn new(settings: Settings, now: Now) -> Self {
+    pub fn new(settings: MemberSettings, now: StepTime) -> Self {
         Self {
             settings,
             now: now.time,
-            passed: now.time,
+            passes_ran_at: now.time,
             raft: RaftView::default(),
             past_leaders: PastLeaders::default(),
             ledger: Arc::default(),
             applied: 0,
-            checkup: Checkup::default(),
-            rejections: Rejections::default(),
-            answers: Answers::default(),
-            new_process: NewProcess::default(),
-            had_elastic_ip: None,
+            health_summary: HealthSummary::default(),
+            rejections: ClientRejections::default(),
+            frontend_responses: FrontendResponses::default(),
+            new_haproxy_process: NewHaproxyProcess::default(),
+            had_elastic_ip_at: None,
             first_log_end: None,
-            declared: Declared::default(),
-            outdone: Outdone::default(),
-            contacts: Contacts::default(),
-            reachability: Reachability::default(),
-            disk: Disk::default(),
+            declared: DeclaredService::default(),
+            proxy_shortfall: ProxyShortfall::default(),
+            contacts: PeerContacts::default(),
+            port_reachability: LocalPortReachability::default(),
+            disk: DiskMeasurements::default(),
             eni_problem: None,
-            without_interface: None,
+            missing_interface_error: None,
             peers: BTreeMap::new(),
-            addresses: Addresses::default(),
-            routes: Routes::new(now.time),
+            addresses: AddressTracker::default(),
+            routes: RouteTracker::new(now.time),
             ec2_access: Ec2Access::default(),
-            permissions: Permissions::new(now.time),
-            relay: Relay::new(now.time),
+            permissions: RoutePermissions::new(now.time),
+            relay: RelayPlanner::new(now.time),
             lease: Lease::default(),
             lease_end: Some(now.time),
-            stage: Stage::Idle,
-            transfers: Transfers::default(),
-            published: None,
-            orders: Orders::default(),
-            changing: Changing::new(now.time),
-            moving: None,
-            strikes: Strikes::default(),
-            losses: Losses::default(),
-            silence: Silence::default(),
-            standings: Standings::default(),
-            zones: Zones::default(),
+            stage: OwnershipStage::Idle,
+            transfers: LeadershipTransfers::default(),
+            published_permit: None,
+            orders: PendingOrders::default(),
+            membership_tracker: MembershipTracker::new(now.time),
+            unreported_move: None,
+            strikes: FailureStrikes::default(),
+            service_losses: ServiceLosses::default(),
+            heartbeat_pause: HeartbeatPause::default(),
+            standings: MemberStandings::default(),
+            zones: TableZoneTracker::default(),
             private_ips: PrivateIps::default(),
-            stopping: None,
+            shutdown: None,
             restart: None,
-            other_restarts: OtherRestarts::default(),
+            peer_restarts: PeerRestarts::default(),
             host_notices: HostNotices::default(),
         }
     }
 
     /// Returns the time by which `step` must be called again.
-    pub fn wake(&self, now: Time) -> Time {
+    pub fn next_wakeup(&self, now: Time) -> Time {
         match &self.stage {
-            Stage::Claiming(claiming) if claiming.claim_at() > now => {
+            OwnershipStage::Claiming(claiming) if claiming.claim_at() > now => {
                 claiming.claim_at().min(now + BUSY_TICK)
             }
             _ if self.is_busy() => now + BUSY_TICK,
             // An owner that gets no more answers has to show at once that its lease has ended.
             _ if self.is_at_rest() => {
-                (now + REST_TICK).min(self.published.map_or(Time::MAX, |permit| permit.deadline()))
+                (now + REST_TICK).min(self.published_permit.map_or(Time::MAX, |permit| permit.deadline()))
             }
             _ => now + IDLE_TICK,
         }
@@ -277,48 +285,55 @@ impl Engine {
     fn is_busy(&self) -> bool {
         !self.orders.is_empty()
             || match &self.stage {
-                Stage::Idle => self.transfers.is_watching(),
-                // In `Claiming`, the leader may be waiting for the owner's report, or for a member that can own the
+                OwnershipStage::Idle => self.transfers.has_pending_switchover(),
+                // In `ClaimingStage`, the leader may be waiting for the owner's report, or for a member that can own the
                 // VIP.
-                Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => true,
-                Stage::Owning(owning) => owning.swaps().is_busy() || !self.claim_done(),
+                OwnershipStage::Claiming(_)
+                | OwnershipStage::HandingOver(_)
+                | OwnershipStage::Transferred { .. } => true,
+                OwnershipStage::Owning(owning) => owning.swaps().is_busy() || !self.is_claim_done(),
             }
     }
 
     /// Returns a permit to change routes, if this member is the owner and may act.
     fn permit(&self, now: Time) -> Option<Permit> {
-        if self.restart == Some(Restart::Confirmed) {
+        if self.restart == Some(RestartPhase::Confirmed) {
             return None;
         }
         let epoch = match &self.stage {
-            Stage::Owning(owning) => owning.epoch(),
-            Stage::HandingOver(_) | Stage::Transferred { .. } => self.ledger.claim.as_ref()?.epoch,
-            Stage::Idle | Stage::Claiming(_) => return None,
+            OwnershipStage::Owning(owning) => owning.epoch(),
+            OwnershipStage::HandingOver(_) | OwnershipStage::Transferred { .. } => {
+                self.ledger.claim.as_ref()?.epoch
+            }
+            OwnershipStage::Idle | OwnershipStage::Claiming(_) => return None,
         };
         self.permit_for(epoch, now)
     }
 
     fn permit_for(&self, epoch: Epoch, now: Time) -> Option<Permit> {
         let own_claim = self.ledger.claim.as_ref().filter(|claim| claim.member == self.settings.me);
-        let leader = Leader {
+        let leader = LocalLeader {
             now,
             term: self.term(),
             own_claim: own_claim.map(|claim| (claim.term, claim.epoch)),
             lease_end: self.lease_deadline(),
             margin: self.settings.margin,
-            is_handing_over: matches!(self.stage, Stage::HandingOver(_) | Stage::Transferred { .. }),
-            is_term_spent: self.transfers.were_triggered_in(self.term()),
+            is_handing_over: matches!(
+                self.stage,
+                OwnershipStage::HandingOver(_) | OwnershipStage::Transferred { .. }
+            ),
+            has_triggered_transfer: self.transfers.were_triggered_in(self.term()),
         };
-        leader.may_own(epoch).map(|deadline| Permit::mint(self.term(), epoch, deadline))
+        leader.permit_deadline(epoch).map(|deadline| Permit::mint(self.term(), epoch, deadline))
     }
 
     /// The end of the lease. `None` if this member does not lead, or if no quorum has acknowledged.
     fn lease_deadline(&self) -> Option<Time> {
-        let leads = self.raft.role == Role::Leader;
-        leads.then(|| self.lease.deadline(self.settings.my_incarnation, &self.raft.configs))?
+        let leads = self.raft.role == RaftRole::Leader;
+        leads.then(|| self.lease.deadline(self.settings.my_incarnation, &self.raft.voter_sets))?
     }
 
-    fn claim_done(&self) -> bool {
+    fn is_claim_done(&self) -> bool {
         self.ledger.claim.as_ref().is_some_and(|c| c.done)
     }
 }
@@ -334,19 +349,19 @@ impl Engine {
     }
 
     /// Returns the active routing mode, as recorded in the ledger.
-    pub fn routing(&self) -> Routing {
-        if self.ledger.assignment.is_zonal { Routing::Zonal } else { Routing::Single }
+    pub fn routing(&self) -> RoutingMode {
+        if self.ledger.assignment.is_zonal { RoutingMode::Zonal } else { RoutingMode::Single }
     }
 
     pub fn health(&self) -> &Health {
-        &self.checkup.health
+        &self.health_summary.health
     }
 
-    pub fn checkup(&self) -> &Checkup {
-        &self.checkup
+    pub fn health_summary(&self) -> &HealthSummary {
+        &self.health_summary
     }
 
-    pub fn peers(&self) -> &BTreeMap<Name, Peer> {
+    pub fn peers(&self) -> &BTreeMap<Name, PeerReport> {
         &self.peers
     }
 
@@ -356,61 +371,61 @@ impl Engine {
 
     /// Returns the permit that was last sent to the gate, or `None` if the engine has closed the gate.
     pub fn open_permit(&self) -> Option<Permit> {
-        self.published
+        self.published_permit
     }
 
     /// Returns true if this leader holds unexpired promises from a quorum at `now`.
     pub fn has_lease(&self, now: Time) -> bool {
-        self.lease.deadline(self.settings.my_incarnation, &self.raft.configs).is_some_and(|end| now < end)
+        self.lease.deadline(self.settings.my_incarnation, &self.raft.voter_sets).is_some_and(|end| now < end)
     }
 
     /// Returns true if a switchover that this member started is still in progress.
     pub fn is_handing_over(&self) -> bool {
-        self.transfers.is_watching() || matches!(self.stage, Stage::HandingOver(_))
+        self.transfers.has_pending_switchover() || matches!(self.stage, OwnershipStage::HandingOver(_))
     }
 
     /// Whether this member leads and has the newest claim.
     pub fn is_owner(&self) -> bool {
-        matches!(self.stage, Stage::Owning(_) | Stage::HandingOver(_))
+        matches!(self.stage, OwnershipStage::Owning(_) | OwnershipStage::HandingOver(_))
     }
 
     /// Whether this member is the owner and has a lease at `now`. Without a lease, another member may own the VIP.
-    pub fn owns(&self, now: Time) -> bool {
+    pub fn is_owner_with_lease(&self, now: Time) -> bool {
         self.is_owner() && self.has_lease(now)
     }
 
     /// Why this member must not own the VIP; `None` if it may.
-    pub fn ineligible(&self) -> Option<Ineligible> {
+    pub fn ineligible(&self) -> Option<IneligibilityReason> {
         let is_drained =
             self.ledger.drained.contains(&self.settings.me) && !mutant::on(Mutant::DrainedLeader);
-        self.ineligible_apart_from_drain().or(is_drained.then_some(Ineligible::Drained))
+        self.ineligible_apart_from_drain().or(is_drained.then_some(IneligibilityReason::Drained))
     }
 
     /// Why this member must not own the VIP, apart from an operator's drain.
-    fn ineligible_apart_from_drain(&self) -> Option<Ineligible> {
+    fn ineligible_apart_from_drain(&self) -> Option<IneligibilityReason> {
         if self.is_witness(&self.settings.me) {
-            return Some(Ineligible::Witness);
+            return Some(IneligibilityReason::Witness);
         }
         if self.is_leaving_cluster() {
-            return Some(Ineligible::LeavesCluster);
+            return Some(IneligibilityReason::LeavesCluster);
         }
         if self.settings.eni.is_none() {
-            return Some(Ineligible::UnknownInterface);
+            return Some(IneligibilityReason::UnknownInterface);
         }
         let in_ec2 = self.eni_problem.as_ref().map(|problem| problem.reason.clone());
-        let here = in_ec2.or_else(|| self.without_interface.clone());
+        let here = in_ec2.or_else(|| self.missing_interface_error.clone());
         // A problem with the Elastic IPs makes the member ineligible only if the cluster has no overlay VIPs. Otherwise
         // the problem just lowers the member's rank (see `shortfall`).
         let serves_nothing = || if self.settings.vips.is_empty() { self.private_ip_problem() } else { None };
         here.or_else(|| self.ec2_access.no_interface().map(str::to_owned))
             .or_else(serves_nothing)
-            .map(Ineligible::Host)
+            .map(IneligibilityReason::Host)
     }
 
     /// What is wrong with the network interface, if that is why this member must not own the VIP.
-    fn interface_problem(&self) -> Option<&Explanation> {
+    fn interface_problem(&self) -> Option<&ErrorExplanation> {
         let problem = self.eni_problem.as_ref()?;
-        matches!(self.ineligible_apart_from_drain(), Some(Ineligible::Host(_))).then_some(problem)
+        matches!(self.ineligible_apart_from_drain(), Some(IneligibilityReason::Host(_))).then_some(problem)
     }
 
     /// Returns true if the configuration, the operators' orders and the membership allow this member to own the VIP.

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Change, NoRestart, Rationale, Refusal, WaitEnd};
-use crate::ledger::{Kind, Phases};
-use vipd_model::route::Swap;
-use vipd_model::{Epoch, HostNotice, Name, Release, Resource, RouteKey, Routing, Term, Vip};
+use super::{MembershipChange, MoveRationale, RequestRefusal, RestartObstacle, RestartWaitOutcome};
+use crate::ledger::{MoveKind, MovePhases};
+use vipd_model::route::RouteSwap;
+use vipd_model::{Epoch, HostNotice, Name, ReleaseVersion, RouteKey, RouteResource, RoutingMode, Term, Vip};
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Notice {
+pub enum LogNotice {
     /// The leader of `term` has died. `place` is the number of members that campaign before this one.
     LeaderDied {
         term: Term,
@@ -17,12 +17,12 @@ pub enum Notice {
     },
     /// A membership change has completed or failed.
     MembersChanged {
-        change: Change,
-        outcome: Result<(), Refusal>,
+        change: MembershipChange,
+        outcome: Result<(), RequestRefusal>,
     },
     /// This leader has had no lease for some seconds, and pauses its heartbeats so that the others can elect a new
     /// leader.
-    FallingSilent {
+    PausingHeartbeats {
         term: Term,
     },
     Claiming {
@@ -36,21 +36,21 @@ pub enum Notice {
     },
     /// This member leads, but does not claim the VIP.
     NotClaiming {
-        why: Rationale,
+        why: MoveRationale,
         to: Option<Name>,
     },
     HandingOver {
         to: Name,
-        why: Rationale,
+        why: MoveRationale,
     },
     /// The handover is cancelled, because its target is no longer fit.
-    CalledOff(Refusal),
+    HandoverCancelled(RequestRefusal),
     TransferTriggered {
         to: Name,
     },
     /// A route was found to be wrong while no move was in progress, and is being corrected.
     Repair {
-        swap: Swap,
+        swap: RouteSwap,
     },
     /// Only an operator can correct the route. `words` holds the instructions.
     RouteMissing {
@@ -61,29 +61,29 @@ pub enum Notice {
     Reassigned {
         from: Name,
         to: Name,
-        resources: Vec<Resource>,
-        why: Rationale,
+        resources: Vec<RouteResource>,
+        why: MoveRationale,
         /// False for Elastic IPs that follow a move of the VIP, because the history has that move.
         is_in_history: bool,
     },
     /// The active routing mode has changed.
-    Routing(Routing),
+    RoutingChanged(RoutingMode),
     /// EC2 does not allow this member to change a resource.
-    Denied {
-        resource: Resource,
+    PermissionDenied {
+        resource: RouteResource,
         why: String,
     },
     /// Something else keeps changing the route. `times` is the number of changes within a minute.
-    Contended {
+    RouteContended {
         route: RouteKey,
         times: usize,
     },
     /// The move that began with this member's claim has ended, according to the ledger.
     MoveEnded {
-        kind: Kind,
-        phases: Phases,
+        kind: MoveKind,
+        phases: MovePhases,
     },
-    Released {
+    AddressReleased {
         vip: Vip,
     },
     /// Client packets have stopped arriving at this former owner. `lag` is how long they kept arriving after EC2 showed
@@ -103,22 +103,22 @@ pub enum Notice {
     /// The finding on an unreachable local service port has changed. `None` means that no port has a finding any more.
     PortClosed(Option<(u16, super::PortFinding)>),
     /// Another member has begun to report a release that is too old.
-    TooOld(Name, Release),
+    PeerTooOld(Name, ReleaseVersion),
     /// AWS's most urgent notice for this host has changed.
-    Host(Option<HostNotice>),
+    HostNoticeChanged(Option<HostNotice>),
     /// This member was told to restart, but stops as it does for good.
-    NoRestart(NoRestart),
+    RestartBecomesStop(RestartObstacle),
     /// Another member restarts, and this one waits for it.
     RestartAwaited(Name),
-    RestartWaitEnded(Name, WaitEnd),
+    RestartWaitEnded(Name, RestartWaitOutcome),
     /// This member is shutting down, but cannot hand over until the current move to member `to` has finished.
     StopWaits {
         to: Name,
     },
     /// The handover that this member began at shutdown has completed or failed.
-    StopHandover(Result<(), Refusal>),
+    StopHandover(Result<(), RequestRefusal>),
     /// The operators' orders have changed. The fields list all orders now in force.
-    Orders {
+    OrdersChanged {
         drained: BTreeSet<Name>,
         paused: bool,
     },

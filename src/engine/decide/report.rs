@@ -5,38 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::{Contact, Engine, PortFinding, RelayReport, RelayStatus, Tally, WithoutServers};
-use vipd_model::route::Explanation;
+use super::{Engine, NoServerOutcome, PeerContact, PortFinding, RelayReport, RelayStatus, RequestTally};
+use vipd_model::route::ErrorExplanation;
 use vipd_model::{
-    AllocationId, Declared, Disk, DiskProblem, EniId, Health, HostNotice, Incarnation, Member, Name, Release,
-    Resource, RouteKey, Routing, Time, Vip,
+    AllocationId, DeclaredService, DiskMeasurements, DiskProblem, EniId, Health, HostNotice, Incarnation,
+    MemberDescription, Name, ReleaseVersion, RouteKey, RouteResource, RoutingMode, Time, Vip,
 };
 
 /// What a member reports. The engine decides by `peer` alone, and the other fields explain it to operators.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Report {
-    pub peer: Peer,
-    pub haproxy: Haproxy,
-    pub requests: Requests,
-    pub aws: Aws,
-    pub forwarding: Forwarding,
-    pub disk: Disk,
+pub struct MemberReport {
+    pub peer: PeerReport,
+    pub haproxy: HaproxyReport,
+    pub requests: RequestFailureReport,
+    pub aws: AwsReport,
+    pub forwarding: ForwardingReport,
+    pub disk: DiskMeasurements,
     /// True if every VIP is on the interface. In a cluster without VIPs, true if the member has an Elastic IP.
     pub has_vip: bool,
 }
 
 /// The part of a report by which the engine decides, and whether its sender is still sending reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Peer {
-    pub reachable: bool,
+pub struct PeerReport {
+    pub is_reachable: bool,
     /// True if the peer's process has exited since this report: its lifeline has ended, or its peer port refuses.
     pub has_exited: bool,
     /// When the report arrived.
-    pub heard: Time,
+    pub received_at: Time,
     pub health: Health,
     pub applied: u64,
     /// True if the peer has just started and cannot become the leader yet.
-    pub quarantined: bool,
+    pub is_quarantined: bool,
     /// Why the peer must not own the VIP; `None` if it is eligible.
     pub ineligible: Option<String>,
     /// Its network interface. Routes point at interfaces, so this id shows which tables the member serves.
@@ -51,13 +51,13 @@ pub struct Peer {
     pub has_unknown_backends: bool,
     /// The required backends that run on backup servers alone.
     pub on_backups: BTreeSet<String>,
-    /// See [`vipd_model::Backends::others_down`].
-    pub others_down: BTreeSet<String>,
+    /// See [`vipd_model::Backends::other_backends_down`].
+    pub other_backends_down: BTreeSet<String>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
     /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].
     pub has_server: Option<bool>,
-    pub declared: Declared,
+    pub declared: DeclaredService,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
     pub is_full: bool,
     /// True if a backend that matters is down there, or `doctor` knows that the Elastic IPs get no answer. Only the verdict
@@ -66,30 +66,30 @@ pub struct Peer {
     /// True if HAProxy's socket is gone, although the probes reach its ports. Only the verdict reads this.
     pub has_socket_moved: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
-    pub refused: BTreeSet<Vip>,
+    pub refused_vips: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.
-    pub reached: Option<Time>,
+    pub ec2_reached_at: Option<Time>,
     /// Why the peer cannot reach EC2; `None` if it can.
-    pub cut_off: Option<String>,
+    pub ec2_problem: Option<String>,
     /// The routes that needed a correction when the peer read them, at the time `reached`. Each comes with the
     /// interface to which it led.
     pub wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
     /// The resources that the peer lacks permission to change, each with the reason.
-    pub denied: BTreeMap<Resource, String>,
+    pub denied_resources: BTreeMap<RouteResource, String>,
     /// The resources that EC2 lets the peer change, each with the time at which EC2 last said so.
-    pub allowed: BTreeMap<Resource, Time>,
-    /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.
-    pub says: Option<(Incarnation, Member)>,
+    pub allowed_resources: BTreeMap<RouteResource, Time>,
+    /// How the peer describes itself: its incarnation, and the `MemberDescription` settings in its local configuration file.
+    pub self_description: Option<(Incarnation, MemberDescription)>,
     /// The peer's release, if it is too old to work in a cluster with this one.
-    pub too_old: Option<Release>,
+    pub too_old_release: Option<ReleaseVersion>,
     /// The member's relay state; `None` if its relay is switched off.
     pub relay: Option<RelayReport>,
     /// The peer's disk problem; `None` if the disk is healthy.
-    pub disk: Option<DiskProblem>,
+    pub disk_problem: Option<DiskProblem>,
     /// The members that the peer hears from and considers healthy and eligible to own the VIP.
     pub healthy_peers: BTreeSet<Name>,
     /// The routing mode in the peer's configuration file; `None` if the report names no mode that we know.
-    pub routing: Option<Routing>,
+    pub routing: Option<RoutingMode>,
     pub zone_id: Option<String>,
     /// The private address on which the peer receives each Elastic IP.
     pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
@@ -104,7 +104,7 @@ pub struct Peer {
     pub is_host_stopping: bool,
     pub leads_without_quorum: bool,
     /// What the peer knows about its connectivity to each other member.
-    pub contacts: BTreeMap<Name, Contact>,
+    pub contacts: BTreeMap<Name, PeerContact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
     /// The finding on the peer's service port, if no other member can connect to that port.
@@ -115,11 +115,11 @@ pub struct Peer {
 
 /// The details of a member's health.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Haproxy {
+pub struct HaproxyReport {
     /// A check of HAProxy itself does not pass.
-    pub is_blamed: bool,
+    pub has_failing_check: bool,
     /// The limit that keeps new clients waiting.
-    pub busy: Option<String>,
+    pub reached_limit: Option<String>,
     /// Why a health check cannot look at HAProxy.
     pub blind_check: Option<String>,
     /// Describes the frontends and backends that do not work.
@@ -138,16 +138,16 @@ pub struct Haproxy {
 
 /// What HAProxy's counters say about the clients' requests. `Rejections` in `admin.proto` describes each field.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Requests {
+pub struct RequestFailureReport {
     pub stays_full: bool,
     pub delay: Option<String>,
     pub serves_nobody: bool,
     pub idle_without_servers: bool,
     pub failing_backends: u32,
-    pub turning_away: Vec<String>,
-    pub broken: Vec<String>,
-    pub failing_in_a_row: Vec<String>,
-    pub failing_frontends: Vec<(String, Tally)>,
+    pub rejecting_backends: Vec<String>,
+    pub broken_backends: Vec<String>,
+    pub backends_failing_in_a_row: Vec<String>,
+    pub failing_frontends: Vec<(String, RequestTally)>,
     pub fails_kept_connections: bool,
     pub broken_by_reload: Option<String>,
     pub reload_untested: bool,
@@ -156,66 +156,73 @@ pub struct Requests {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Aws {
-    /// Explains [`Peer::ineligible`], if the network interface is the reason.
-    pub interface_problem: Option<Explanation>,
-    /// Explains [`Peer::cut_off`].
-    pub cut_off: Option<Explanation>,
+pub struct AwsReport {
+    /// Explains [`PeerReport::ineligible`], if the network interface is the reason.
+    pub interface_problem: Option<ErrorExplanation>,
+    /// Explains [`PeerReport::cut_off`].
+    pub ec2_problem: Option<ErrorExplanation>,
     /// The latest error, if EC2 answers only with errors.
-    pub failure: Option<Explanation>,
-    /// Explains [`Peer::denied`], and says when EC2 last denied each resource.
-    pub denials: BTreeMap<Resource, (Explanation, Time)>,
+    pub failure: Option<ErrorExplanation>,
+    /// Explains [`PeerReport::denied`], and says when EC2 last denied each resource.
+    pub denials: BTreeMap<RouteResource, (ErrorExplanation, Time)>,
     /// `vip.elastic_ips`, in the order of the file.
     pub elastic_ips: Vec<AllocationId>,
     /// The clients of an Elastic IP may arrive, also just after it has left.
     pub gets_elastic_ip_clients: bool,
 }
 
-/// The details of [`Peer::relay`].
+/// The details of [`PeerReport::relay`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Forwarding {
+pub struct ForwardingReport {
     pub status: RelayStatus,
     /// With zonal routing: the member has counted its connections since it lost its last route.
-    pub has_counted: bool,
+    pub has_counted_connections: bool,
     /// How long packets kept arriving after EC2 had shown the last move away. `None` until a move with traffic.
     pub route_lag: Option<Duration>,
 }
 
 impl Engine {
-    /// Describes this member. The engine does not know of the quarantine, so the caller sets [`Peer::quarantined`].
-    pub fn report(&self, now: Time) -> Report {
+    /// Describes this member. The engine does not know of the quarantine, so the caller sets [`PeerReport::is_quarantined`].
+    pub fn report(&self, now: Time) -> MemberReport {
         let me = &self.settings.me;
         let requests = self.own_requests();
-        let allowed = self.permissions().iter().filter(|(_, permission)| permission.denied.is_none());
-        let peer = Peer {
-            heard: now,
-            says: Some((self.settings.my_incarnation, self.settings.tunable.own.clone())),
+        let allowed = self.permissions().iter().filter(|(_, permission)| permission.denial.is_none());
+        let peer = PeerReport {
+            received_at: now,
+            self_description: Some((
+                self.settings.my_incarnation,
+                self.settings.reloadable.own_description.clone(),
+            )),
             eni: self.settings.eni.clone(),
             zone_id: self.settings.zone_id.clone(),
-            routing: Some(self.settings.tunable.routing),
+            routing: Some(self.settings.reloadable.routing),
             private_ips: self.private_ips.known(),
-            others_down: self.own_proxies().map_or_default(|proxies| proxies.others_down.clone()),
+            other_backends_down: self
+                .own_proxy_health()
+                .map_or_default(|proxies| proxies.others_down.clone()),
             fails_clients: requests.failing_backends > 0,
-            reached: self.reached(),
-            allowed: allowed.map(|(resource, permission)| (resource.clone(), permission.at)).collect(),
+            ec2_reached_at: self.last_reached_ec2(),
+            allowed_resources: allowed
+                .map(|(resource, permission)| (resource.clone(), permission.at))
+                .collect(),
             wrong_routes: self.wrong_routes(),
             relay: self.relay_report(now),
             leads_without_quorum: self.leads_without_quorum(now),
             healthy_peers: self.healthy_peers(),
             contacts: self.contacts(),
             is_restarting: self.restart.is_some(),
-            ..self.own_state()
+            ..self.own_peer_report()
         };
-        let forwarding = Forwarding {
+        let forwarding = ForwardingReport {
             status: self.relay_status(now, me),
-            has_counted: self.has_counted_connections(),
+            has_counted_connections: self.has_counted_connections(),
             route_lag: self.relay.route_lag(),
         };
         let has_vip = match self.settings.vips.as_slice() {
             [] => self.is_assignee(),
             vips => vips.iter().all(|vip| self.addresses().contains(vip)),
         };
-        Report {
+        MemberReport {
             peer,
             haproxy: self.own_haproxy(),
             requests,
@@ -228,27 +235,29 @@ impl Engine {
 
     /// The fields of the report by which the choice judges the local member. Each step needs them several times, so the
     /// other fields are left at their defaults.
-    pub(super) fn own_state(&self) -> Peer {
-        let down = self.checkup.proxies_down.as_ref();
-        let proxies = self.own_proxies();
+    pub(super) fn own_peer_report(&self) -> PeerReport {
+        let down = self.health_summary.proxies_down.as_ref();
+        let proxies = self.own_proxy_health();
         let denials = self.permissions.denials();
-        Peer {
-            reachable: true,
+        PeerReport {
+            is_reachable: true,
             // `fitness` covers more than HAProxy's health. For example, a member that cannot add the VIP to its interface
             // is as useless as a member whose HAProxy is dead.
-            health: self.fitness(),
+            health: self.effective_health(),
             applied: self.applied,
             // All members know from the ledger who is drained.
             ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
-            has_addresses: self.has_other_vips(),
-            serves_some: self.serves_some(),
-            refused: self.refused_vips(),
-            cut_off: self.cut_off().map(ToString::to_string),
-            denied: denials.map(|(resource, denied)| (resource.clone(), denied.why.to_string())).collect(),
-            disk: self.disk.problem(),
+            has_addresses: self.has_all_unrefused_vips(),
+            serves_some: self.serves_some_clients(),
+            refused_vips: self.refused_vips(),
+            ec2_problem: self.why_cut_off_from_ec2().map(ToString::to_string),
+            denied_resources: denials
+                .map(|(resource, denied)| (resource.clone(), denied.why.to_string()))
+                .collect(),
+            disk_problem: self.disk.problem(),
             is_stopping: self.is_stopping(),
             is_host_stopping: self.is_host_stopping(),
-            notice: self.host_notices.worst(),
+            notice: self.host_notices.most_urgent(),
             failure_spread: self.failure_spread(),
             proxies_down: down.map(|down| down.count),
             has_unknown_backends: down.is_some_and(|down| down.backends.are_some_unknown),
@@ -256,23 +265,23 @@ impl Engine {
             are_all_proxies_down: proxies.is_some_and(|proxies| proxies.are_all_down),
             has_server: proxies.and_then(|proxies| proxies.has_server),
             declared: self.declared.clone(),
-            is_full: self.checkup.busy.is_some(),
+            is_full: self.health_summary.busy.is_some(),
             has_socket_moved: self.has_socket_moved(),
             service_ports: self.service_ports().to_vec(),
             port_finding: self.closed_port().map(|(_, finding)| finding),
-            ..Peer::default()
+            ..PeerReport::default()
         }
     }
 
-    fn own_haproxy(&self) -> Haproxy {
+    fn own_haproxy(&self) -> HaproxyReport {
         let why_down = self.why_proxies_fail();
-        let backends = self.checkup.proxies_down.as_ref().map(|down| &down.backends);
-        Haproxy {
-            is_blamed: self.checkup.blames_haproxy,
-            busy: self.checkup.busy.clone(),
-            blind_check: self.checkup.blind_check.clone(),
+        let backends = self.health_summary.proxies_down.as_ref().map(|down| &down.backends);
+        HaproxyReport {
+            has_failing_check: self.health_summary.blames_haproxy,
+            reached_limit: self.health_summary.busy.clone(),
+            blind_check: self.health_summary.blind_check.clone(),
             why_down: (!why_down.is_empty()).then_some(why_down),
-            two_processes: self.checkup.two_processes,
+            two_processes: self.health_summary.two_processes,
             closed_port: self.closed_port().map(|(port, _)| port),
             backends_up: backends.map_or_default(|all| all.up.clone()),
             backends_down: backends.map_or_default(|all| all.down.clone()),
@@ -282,32 +291,32 @@ impl Engine {
         }
     }
 
-    fn own_requests(&self) -> Requests {
-        Requests {
-            stays_full: self.stays_full(),
+    fn own_requests(&self) -> RequestFailureReport {
+        RequestFailureReport {
+            stays_full: self.stays_at_maxconn(),
             delay: self.lasting_delay().map(str::to_owned),
             serves_nobody: self.is_haproxy_useless(),
-            idle_without_servers: self.without_servers() == Some(WithoutServers::Unknown),
+            idle_without_servers: self.no_server_outcome() == Some(NoServerOutcome::Unknown),
             failing_backends: u32::try_from(self.failing_backends().len()).unwrap_or(u32::MAX),
-            turning_away: self.rejecting_backends().cloned().collect(),
-            broken: self.broken_backends().cloned().collect(),
-            failing_in_a_row: self.backends_failing_in_a_row().cloned().collect(),
+            rejecting_backends: self.rejecting_backends().cloned().collect(),
+            broken_backends: self.broken_backends().cloned().collect(),
+            backends_failing_in_a_row: self.backends_failing_in_a_row().cloned().collect(),
             failing_frontends: self.failing_frontends().map(|(name, tally)| (name.clone(), tally)).collect(),
             fails_kept_connections: self.fails_kept_connections(),
             broken_by_reload: self.broken_by_reload().cloned(),
             reload_untested: self.is_reload_untested(),
-            rows_unread: self.checkup.are_rows_unread,
-            statistics_too_large: self.checkup.are_statistics_too_large,
+            rows_unread: self.health_summary.are_rows_unread,
+            statistics_too_large: self.health_summary.are_statistics_too_large,
         }
     }
 
-    fn own_aws(&self) -> Aws {
+    fn own_aws(&self) -> AwsReport {
         let denials = self.permissions().iter().filter_map(|(resource, permission)| {
-            Some((resource.clone(), (permission.denied.as_ref()?.why.clone(), permission.at)))
+            Some((resource.clone(), (permission.denial.as_ref()?.why.clone(), permission.at)))
         });
-        Aws {
+        AwsReport {
             interface_problem: self.interface_problem().cloned(),
-            cut_off: self.cut_off().cloned(),
+            ec2_problem: self.why_cut_off_from_ec2().cloned(),
             failure: self.ec2_failure().cloned(),
             denials: denials.collect(),
             elastic_ips: self.settings.elastic_ips.clone(),
@@ -316,18 +325,18 @@ impl Engine {
     }
 }
 
-impl Report {
-    /// Explains [`Peer::ineligible`].
-    pub fn ineligibility(&self) -> Explanation {
+impl MemberReport {
+    /// Explains [`PeerReport::ineligible`].
+    pub fn ineligibility(&self) -> ErrorExplanation {
         let reason = self.peer.ineligible.as_deref().unwrap_or_default();
-        self.aws.interface_problem.clone().unwrap_or_else(|| Explanation::of_text(reason))
+        self.aws.interface_problem.clone().unwrap_or_else(|| ErrorExplanation::of_text(reason))
     }
 }
 
-impl Peer {
+impl PeerReport {
     /// Returns true if the peer is unhealthy, or has fallen silent without having been told to stop.
     pub(super) fn is_failing(&self) -> bool {
-        self.health.is_unhealthy() || (!self.reachable && !self.is_stopping && !self.is_restarting)
+        self.health.is_unhealthy() || (!self.is_reachable && !self.is_stopping && !self.is_restarting)
     }
 
     /// Returns true if the peer's vipd is stopping, or has stopped or crashed. That explains its silence.
@@ -336,7 +345,7 @@ impl Peer {
     }
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
-    pub(super) fn is_unreachable(&self) -> bool {
+    pub(super) fn has_closed_port(&self) -> bool {
         self.port_finding == Some(PortFinding::Unreachable)
     }
 

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use vipd_model::{
-    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, RouteTableId, Routing, Vip,
+    AllocationId, EniId, Incarnation, MemberDescription, Name, QuorumLossPolicy, RouteTableId, RoutingMode,
+    UnreachablePortPolicy, Vip,
 };
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct MemberSettings {
     pub me: Name,
     pub my_incarnation: Incarnation,
     pub vips: Vec<Vip>,
@@ -25,27 +26,27 @@ pub struct Settings {
     pub address_lifetime: Option<Duration>,
     /// How long a former owner serves its connections; zero switches the relay off.
     pub relay_limit: Duration,
-    pub tunable: Tunable,
+    pub reloadable: ReloadableSettings,
 }
 
 /// The settings that a reload may change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Tunable {
+pub struct ReloadableSettings {
     /// This member's description from the local configuration file. The leader copies it into the Raft membership, and
     /// decisions are based on that copy.
-    pub own: Member,
+    pub own_description: MemberDescription,
     /// The routing mode in the local configuration file. The mode that is actually in effect is stored in the ledger.
-    pub routing: Routing,
+    pub routing: RoutingMode,
     /// `aws.table_zones`. `None` means that the table has no zone.
     pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
     /// The route tables listed in the configuration file. Tagged tables are discovered separately, on each read.
     pub tables: Vec<RouteTableId>,
     pub create_missing: bool,
-    pub reconcile: Duration,
-    pub on_quorum_loss: OnQuorumLoss,
+    pub reconcile_interval: Duration,
+    pub on_quorum_loss: QuorumLossPolicy,
     pub failback: bool,
     pub min_hold: Duration,
-    pub on_unreachable: OnUnreachable,
+    pub on_unreachable: UnreachablePortPolicy,
     /// `health.service_ports`. Empty if the file does not name them.
     pub service_ports: BTreeSet<u16>,
     /// `health.required_backends`. Empty if vipd does not read HAProxy's backends.

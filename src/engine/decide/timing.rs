@@ -150,13 +150,13 @@ pub(super) const TURN_WAIT: Duration = Duration::from_secs(10);
 pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_mins(10);
 
 /// A member's strikes (`choice/evidence/strikes.rs`) lapse when it has not failed for twice its wait, and this much more.
-pub(super) const PROBATION: Duration = Duration::from_mins(1);
+pub(super) const STRIKE_PROBATION: Duration = Duration::from_mins(1);
 
 /// The wait for a return doubles from `policy.min_hold_s`, or from this if that setting is zero.
-pub(super) const SHORTEST_WAIT: Duration = Duration::from_secs(1);
+pub(super) const RETURN_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// No wait grows beyond this.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_hours(1);
+pub(super) const STRIKE_WAIT_MAX: Duration = Duration::from_hours(1);
 
 const _: () = {
     assert!(ms(ASSOCIATION_TIMEOUT) < ms(MOVE_LIMIT), "a slow association ends within its move");
@@ -278,14 +278,14 @@ pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// How long an HAProxy that is asked may take to answer. The default health check allows the same time in a cluster without
 /// Elastic IPs. Their longer wait comes from [`SILENCE_GRACE`].
-pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(350);
+pub const HAPROXY_RESPONSE_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// How long vipd remembers that a member's HAProxy has missed a probe, or that its host was silent.
 pub(super) const STALL_MEMORY: Duration = Duration::from_secs(10);
 
 const _: () = {
     assert!(
-        ms(ANSWER_TIMEOUT) * 2 < 1_000,
+        ms(HAPROXY_RESPONSE_TIMEOUT) * 2 < 1_000,
         "asking delays the move from a frozen host by less than a second"
     );
     assert!(
@@ -470,7 +470,7 @@ pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
 /// How long the removal of an address waits for its connections to be closed. The kernel needs the address to send the
 /// resets.
-pub const CLOSE_WAIT: Duration = Duration::from_secs(3);
+pub const CONNECTION_CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the lifetime that lasts at least `span` in the kernel. Unlike the engine's clock, the kernel's is slewed, and
 /// chrony makes it up to a twelfth faster.

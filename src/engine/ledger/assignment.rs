@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, REASON_CHARS};
-use vipd_model::{Epoch, Name, Resource, RouteTableId, Term, WallMs};
+use vipd_model::{Epoch, Name, RouteResource, RouteTableId, Term, WallMs};
 
 /// The maximum number of reassignments in the history, and of resources listed per reassignment. With these limits the
 /// history adds at most 100 KiB to a snapshot.
@@ -22,10 +22,10 @@ pub struct Assignment {
     /// the zones so that a failover does not have to read them from EC2.
     pub zones: BTreeMap<RouteTableId, Name>,
     #[serde(rename = "servers")]
-    pub assignees: BTreeMap<Resource, Name>,
+    pub assignees: BTreeMap<RouteResource, Name>,
     /// The resources whose reassignment has not been confirmed by a read-back yet. Each value lists the resource's
     /// previous assignees, because the resource may still point to one of them.
-    pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
+    pub unconfirmed: BTreeMap<RouteResource, BTreeSet<Name>>,
     /// The term and time at which zonal routing was turned off. Set only if the latest change turned it off.
     pub ended: Option<(Term, WallMs)>,
     /// Past reassignments, oldest first.
@@ -35,10 +35,10 @@ pub struct Assignment {
 /// The compact form of an assignment's `zones` and `assignees`, for use in a log entry. Grouping the resources by zone
 /// and by member saves enough space to fit the maximum number of routes into one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Layout {
+pub struct ZonalLayout {
     zones: BTreeMap<Name, Vec<RouteTableId>>,
     #[serde(rename = "servers")]
-    assignees: BTreeMap<Name, Vec<Resource>>,
+    assignees: BTreeMap<Name, Vec<RouteResource>>,
 }
 
 /// Resources that went from one member to another.
@@ -47,7 +47,7 @@ pub struct Reassignment {
     pub from: Name,
     pub to: Name,
     /// The first few resources that moved. `count` is the total.
-    pub resources: Vec<Resource>,
+    pub resources: Vec<RouteResource>,
     pub count: usize,
     pub reason: String,
     pub term: Term,
@@ -56,8 +56,8 @@ pub struct Reassignment {
     pub at: WallMs,
 }
 
-impl Layout {
-    pub fn new(zones: &BTreeMap<RouteTableId, Name>, assignees: &BTreeMap<Resource, Name>) -> Self {
+impl ZonalLayout {
+    pub fn new(zones: &BTreeMap<RouteTableId, Name>, assignees: &BTreeMap<RouteResource, Name>) -> Self {
         Self { zones: group(zones), assignees: group(assignees) }
     }
 }
@@ -74,7 +74,7 @@ impl Assignment {
     pub fn has_table(&self, name: &Name) -> bool {
         self.assignees
             .iter()
-            .any(|(resource, assignee)| assignee == name && matches!(resource, Resource::Table(_)))
+            .any(|(resource, assignee)| assignee == name && matches!(resource, RouteResource::Table(_)))
     }
 
     /// Returns true if any resource may point to the member `name`. That includes resources that were taken from
@@ -85,15 +85,15 @@ impl Assignment {
 
     /// Like `may_lead_to`, but considers only route tables.
     pub fn may_have_table(&self, name: &Name) -> bool {
-        self.possible_resources(name).any(|resource| matches!(resource, Resource::Table(_)))
+        self.possible_resources(name).any(|resource| matches!(resource, RouteResource::Table(_)))
     }
 
     /// Like `may_lead_to`, but considers only Elastic IPs.
     pub fn may_have_elastic_ip(&self, name: &Name) -> bool {
-        self.possible_resources(name).any(|resource| matches!(resource, Resource::ElasticIp(_)))
+        self.possible_resources(name).any(|resource| matches!(resource, RouteResource::ElasticIp(_)))
     }
 
-    fn possible_resources(&self, name: &Name) -> impl Iterator<Item = &Resource> {
+    fn possible_resources(&self, name: &Name) -> impl Iterator<Item = &RouteResource> {
         let assigned = self
             .assignees
             .iter()
@@ -105,7 +105,7 @@ impl Assignment {
     }
 
     pub fn has_elastic_ips(&self) -> bool {
-        self.assignees.keys().any(|resource| matches!(resource, Resource::ElasticIp(_)))
+        self.assignees.keys().any(|resource| matches!(resource, RouteResource::ElasticIp(_)))
     }
 
     pub(super) fn replace(
@@ -113,8 +113,8 @@ impl Assignment {
         version: u64,
         claim: &Claim,
         at: WallMs,
-        layout: Option<&Layout>,
-        elastic_ips: &BTreeMap<Resource, Name>,
+        layout: Option<&ZonalLayout>,
+        elastic_ips: &BTreeMap<RouteResource, Name>,
         reasons: &BTreeMap<Name, String>,
     ) {
         let assignees = layout.map_or_else(|| elastic_ips.clone(), |layout| ungroup(&layout.assignees));
@@ -123,7 +123,7 @@ impl Assignment {
         let was_zonal = std::mem::replace(&mut self.is_zonal, layout.is_some());
         self.zones = layout.map_or_default(|layout| ungroup(&layout.zones));
         self.ended = (was_zonal && !self.is_zonal).then_some((claim.term, at));
-        let mut moved: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
+        let mut moved: BTreeMap<(&Name, &Name), Vec<RouteResource>> = BTreeMap::new();
         for resource in before.keys().chain(self.assignees.keys()).collect::<BTreeSet<_>>() {
             let from = before.get(resource).unwrap_or(&claim.member);
             let to = self.assignees.get(resource).unwrap_or(&claim.member);

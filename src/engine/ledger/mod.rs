@@ -1,4 +1,4 @@
-//! PURE: what the cluster has agreed on. The Raft log holds [`Command`]s. Every member applies them in order to a
+//! PURE: what the cluster has agreed on. The Raft log holds [`LedgerCommand`]s. Every member applies them in order to a
 //! [`Ledger`], so members with the same applied index have the same ledger.
 //!
 //! ```text
@@ -21,12 +21,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::assignment::{Assignment, Layout, Reassignment};
+pub use self::assignment::{Assignment, Reassignment, ZonalLayout};
 use self::cause::known_cause;
-pub use self::cause::{Cause, Reason};
-pub use vipd_model::MoveKind as Kind;
+pub use self::cause::{SwitchoverCause, SwitchoverReason};
+pub use vipd_model::MoveKind;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Epoch, Name, Resource, RouteKey, Term, WallMs};
+use vipd_model::{Epoch, Name, RouteKey, RouteResource, Term, WallMs};
 
 mod assignment;
 pub mod cause;
@@ -47,7 +47,7 @@ pub const REMOVED_KEPT: usize = 256;
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub enum Command {
+pub enum LedgerCommand {
     /// `member`, the leader of `term`, becomes the owner and is about to change `routes`.
     Claim {
         member: Name,
@@ -72,7 +72,7 @@ pub enum Command {
     /// follows once they are.
     Moved {
         epoch: Epoch,
-        phases: Phases,
+        phases: MovePhases,
         total_us: u64,
         in_sync: bool,
         request_ids: Vec<String>,
@@ -85,10 +85,10 @@ pub enum Command {
         reason: String,
         /// `None` in entries written by versions before 0.3.
         #[serde(default, deserialize_with = "known_cause", skip_serializing_if = "Option::is_none")]
-        cause: Option<Cause>,
+        cause: Option<SwitchoverCause>,
         at: WallMs,
     },
-    /// Cancels the `Handover` that has the same `term` and `at`.
+    /// Cancels the `HandoverRecord` that has the same `term` and `at`.
     Recall {
         term: Term,
         at: WallMs,
@@ -117,43 +117,43 @@ pub enum Command {
         epoch: Epoch,
         version: u64,
         at: WallMs,
-        layout: Option<Layout>,
+        layout: Option<ZonalLayout>,
         /// The member that serves each Elastic IP under single routing. Absent before version 0.4.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        elastic_ips: BTreeMap<Resource, Name>,
+        elastic_ips: BTreeMap<RouteResource, Name>,
         /// The reasons for the reassignments, keyed by the member that loses resources.
         reasons: BTreeMap<Name, String>,
     },
     /// A read-back has confirmed that `resources` point to their assigned assignees. `version` identifies the assignment.
     Confirm {
         version: u64,
-        resources: Vec<Resource>,
+        resources: Vec<RouteResource>,
     },
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for LedgerCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Command::Claim { member, term, routes, .. } => {
+            LedgerCommand::Claim { member, term, routes, .. } => {
                 write!(f, "claim({member}, term {term}, {} routes)", routes.len())
             }
-            Command::Intent { epoch, serial, routes } => {
+            LedgerCommand::Intent { epoch, serial, routes } => {
                 write!(f, "intent({epoch}.{serial}, {} routes)", routes.len())
             }
-            Command::Outcome { epoch, serial, .. } => write!(f, "outcome({epoch}.{serial})"),
-            Command::Moved { epoch, total_us, .. } => write!(f, "moved({epoch}, {total_us} us)"),
-            Command::Handover { from, to, term, .. } => {
+            LedgerCommand::Outcome { epoch, serial, .. } => write!(f, "outcome({epoch}.{serial})"),
+            LedgerCommand::Moved { epoch, total_us, .. } => write!(f, "moved({epoch}, {total_us} us)"),
+            LedgerCommand::Handover { from, to, term, .. } => {
                 write!(f, "handover({from} to {to}, term {term})")
             }
-            Command::Recall { term, .. } => write!(f, "recall(term {term})"),
-            Command::Calm { epoch } => write!(f, "calm({epoch})"),
-            Command::Drain { member } => write!(f, "drain({member})"),
-            Command::Undrain { member } => write!(f, "undrain({member})"),
-            Command::Pause { .. } => write!(f, "pause"),
-            Command::Resume => write!(f, "resume"),
-            Command::AllUpgraded => write!(f, "all-upgraded"),
-            Command::Assign { epoch, version, .. } => write!(f, "assign({epoch}, after {version})"),
-            Command::Confirm { version, resources } => {
+            LedgerCommand::Recall { term, .. } => write!(f, "recall(term {term})"),
+            LedgerCommand::Calm { epoch } => write!(f, "calm({epoch})"),
+            LedgerCommand::Drain { member } => write!(f, "drain({member})"),
+            LedgerCommand::Undrain { member } => write!(f, "undrain({member})"),
+            LedgerCommand::Pause { .. } => write!(f, "pause"),
+            LedgerCommand::Resume => write!(f, "resume"),
+            LedgerCommand::AllUpgraded => write!(f, "all-upgraded"),
+            LedgerCommand::Assign { epoch, version, .. } => write!(f, "assign({epoch}, after {version})"),
+            LedgerCommand::Confirm { version, resources } => {
                 write!(f, "confirm({version}, {} resources)", resources.len())
             }
         }
@@ -166,7 +166,7 @@ pub struct Ledger {
     /// The newest claim. Its member is the owner.
     pub claim: Option<Claim>,
     /// A move that was announced and not yet made.
-    pub handover: Option<Handover>,
+    pub handover: Option<HandoverRecord>,
     /// The routes that have an EC2 call with an unknown outcome. Each value is the serial number of the intent that
     /// announced the call. Only calls under the newest claim are listed.
     #[serde(with = "pairs")]
@@ -174,7 +174,7 @@ pub struct Ledger {
     /// True if an EC2 call made under an earlier claim still has an unknown outcome.
     pub stray: bool,
     /// Past moves, oldest first, at most [`MOVES_KEPT`].
-    pub moves: VecDeque<Move>,
+    pub moves: VecDeque<MoveRecord>,
     /// The members that operators have drained. Snapshots of older versions lack this field.
     #[serde(default)]
     pub drained: BTreeSet<Name>,
@@ -188,7 +188,7 @@ pub struct Ledger {
     /// even if a configuration file still lists them. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
-    /// True once [`Command::AllUpgraded`] is applied. It is part of the snapshot, and of the checksum that the members compare.
+    /// True once [`LedgerCommand::AllUpgraded`] is applied. It is part of the snapshot, and of the checksum that the members compare.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_upgraded: bool,
     #[serde(default, skip_serializing_if = "Assignment::is_unused")]
@@ -204,7 +204,7 @@ pub struct Claim {
     pub at: WallMs,
     /// The owner before this claim.
     pub previous: Option<Name>,
-    pub kind: Kind,
+    pub kind: MoveKind,
     /// The serial number of the latest intent under this claim.
     pub serial: u64,
     /// True once this claim's move has finished. If there was nothing to move, true after the first read of the routes.
@@ -212,7 +212,7 @@ pub struct Claim {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Handover {
+pub struct HandoverRecord {
     pub from: Name,
     pub to: Name,
     pub term: Term,
@@ -224,14 +224,14 @@ pub struct Handover {
         deserialize_with = "known_cause",
         skip_serializing_if = "Option::is_none"
     )]
-    pub stored_cause: Option<Cause>,
+    pub stored_cause: Option<SwitchoverCause>,
     pub at: WallMs,
 }
 
 /// The duration of each phase of a move, in microseconds. Each phase starts when the previous one ends, so the phases
 /// add up to the duration of the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Phases {
+pub struct MovePhases {
     pub detect: Option<u64>,
     pub elect: Option<u64>,
     pub claim: Option<u64>,
@@ -242,8 +242,8 @@ pub struct Phases {
 
 /// One move of the VIP. `total_us` is set when the move has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Move {
-    pub kind: Kind,
+pub struct MoveRecord {
+    pub kind: MoveKind,
     pub from: Option<Name>,
     pub to: Name,
     pub term: Term,
@@ -256,12 +256,12 @@ pub struct Move {
         deserialize_with = "known_cause",
         skip_serializing_if = "Option::is_none"
     )]
-    pub stored_cause: Option<Cause>,
+    pub stored_cause: Option<SwitchoverCause>,
     pub at: WallMs,
     pub total_us: Option<u64>,
     /// True once a read-back has confirmed every route. This may happen after the move has finished.
     pub in_sync: bool,
-    pub phases: Phases,
+    pub phases: MovePhases,
     pub request_ids: Vec<String>,
 }
 
@@ -294,7 +294,7 @@ impl Ledger {
     }
 
     /// Returns the member that `resource` should point to: its assigned assignee, or else the owner.
-    pub fn assignee_of(&self, resource: &Resource) -> Option<&Name> {
+    pub fn assignee_of(&self, resource: &RouteResource) -> Option<&Name> {
         self.assignment.assignees.get(resource).or(self.owner())
     }
 
@@ -304,26 +304,26 @@ impl Ledger {
     }
 
     /// Returns the most recent owner whose routes were all confirmed by a read-back.
-    pub fn last_routed(&self) -> Option<&Name> {
+    pub fn last_confirmed_owner(&self) -> Option<&Name> {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
     }
 
     /// Returns the members that a route may still point to: the last owner whose routes were all confirmed, and every
     /// later owner. Empty if no recorded move was fully confirmed.
-    pub fn possibly_routed(&self) -> impl Iterator<Item = &Name> {
+    pub fn possibly_routed_owners(&self) -> impl Iterator<Item = &Name> {
         let last = self.moves.iter().rposition(|moved| moved.in_sync).unwrap_or(self.moves.len());
         self.moves.iter().skip(last).map(|moved| &moved.to)
     }
 
-    pub fn last_move(&self) -> Option<&Move> {
+    pub fn last_move(&self) -> Option<&MoveRecord> {
         self.moves.back()
     }
 
     /// Applies `command`, whose log entry has the given `index` and `term`. A stale command, for example one made under
     /// an older claim, changes nothing. Whether a command is stale depends on the ledger alone.
-    pub fn apply(&mut self, index: u64, term: u64, command: &Command) {
+    pub fn apply(&mut self, index: u64, term: u64, command: &LedgerCommand) {
         match command {
-            Command::Claim { member, term: claimed, at, routes } => {
+            LedgerCommand::Claim { member, term: claimed, at, routes } => {
                 // Ignore a claim that reached the log after its term had ended. In that case `claimed` differs from
                 // `term`, which is the term of the leader that appended the entry (Raft paper, section 5.4.2). Also
                 // ignore a duplicate claim, which can occur when commits are slow, so that the epoch does not change.
@@ -332,29 +332,29 @@ impl Ledger {
                 // is drained, because it has not applied the `Drain` entry yet.
                 let drained = self.drained.contains(member) && !mutant::on(Mutant::DrainedClaim);
                 if claimed.0 == term && !again && !drained {
-                    self.claim(Epoch(index), member, *claimed, *at, routes);
+                    self.apply_claim(Epoch(index), member, *claimed, *at, routes);
                 }
             }
-            Command::Intent { epoch, serial, routes } => {
-                let Some(claim) = self.newest(*epoch) else {
+            LedgerCommand::Intent { epoch, serial, routes } => {
+                let Some(claim) = self.current_claim_mut(*epoch) else {
                     return;
                 };
                 claim.serial = claim.serial.max(*serial);
                 self.unsettled.extend(routes.iter().map(|r| (r.clone(), *serial)));
             }
-            Command::Outcome { epoch, serial, settled } => {
-                if self.newest(*epoch).is_some() {
+            LedgerCommand::Outcome { epoch, serial, settled } => {
+                if self.current_claim_mut(*epoch).is_some() {
                     self.unsettled.retain(|route, s| *s > *serial || !settled.contains(route));
                 }
             }
-            Command::Moved { epoch, phases, total_us, in_sync, request_ids } => {
-                let Some(claim) = self.newest(*epoch) else {
+            LedgerCommand::Moved { epoch, phases, total_us, in_sync, request_ids } => {
+                let Some(claim) = self.current_claim_mut(*epoch) else {
                     return;
                 };
                 claim.done = true;
                 // A renewal adds no entry to `moves`. If its read-back confirmed all routes, mark the last recorded
                 // move as in sync.
-                if claim.kind == Kind::Renewal && *in_sync {
+                if claim.kind == MoveKind::Renewal && *in_sync {
                     self.moves.back_mut().into_iter().for_each(|last| last.in_sync = true);
                 }
                 if let Some(last) = self.moves.back_mut().filter(|m| m.epoch == *epoch) {
@@ -364,9 +364,9 @@ impl Ledger {
                     last.request_ids = request_ids.iter().take(REQUEST_IDS_KEPT).cloned().collect();
                 }
             }
-            Command::Handover { from, to, term: of, reason, cause, at } => {
+            LedgerCommand::Handover { from, to, term: of, reason, cause, at } => {
                 if of.0 == term {
-                    self.handover = Some(Handover {
+                    self.handover = Some(HandoverRecord {
                         from: from.clone(),
                         to: to.clone(),
                         term: *of,
@@ -376,35 +376,35 @@ impl Ledger {
                     });
                 }
             }
-            Command::Recall { term: of, at } => {
+            LedgerCommand::Recall { term: of, at } => {
                 self.handover.take_if(|h| h.term == *of && h.at == *at);
             }
-            Command::Calm { epoch } => {
-                if self.newest(*epoch).is_some() {
+            LedgerCommand::Calm { epoch } => {
+                if self.current_claim_mut(*epoch).is_some() {
                     self.stray = false;
                     self.unsettled.clear();
                 }
             }
-            Command::Drain { member } => {
+            LedgerCommand::Drain { member } => {
                 self.drained.insert(member.clone());
             }
-            Command::Undrain { member } => {
+            LedgerCommand::Undrain { member } => {
                 self.drained.remove(member);
             }
             // If the cluster is already paused, keep the original timestamp.
-            Command::Pause { at } => {
+            LedgerCommand::Pause { at } => {
                 self.paused.get_or_insert(*at);
             }
-            Command::Resume => self.paused = None,
-            Command::AllUpgraded => self.all_upgraded = true,
-            Command::Assign { epoch, version, at, layout, elastic_ips, reasons } => {
+            LedgerCommand::Resume => self.paused = None,
+            LedgerCommand::AllUpgraded => self.all_upgraded = true,
+            LedgerCommand::Assign { epoch, version, at, layout, elastic_ips, reasons } => {
                 // Check the version, because a proposal may be repeated, or arrive after a newer one.
                 let is_next = *version == self.assignment.version;
                 if let Some(claim) = self.claim.as_ref().filter(|claim| claim.epoch == *epoch && is_next) {
                     self.assignment.replace(index, claim, *at, layout.as_ref(), elastic_ips, reasons);
                 }
             }
-            Command::Confirm { version, resources } => {
+            LedgerCommand::Confirm { version, resources } => {
                 if *version == self.assignment.version {
                     self.assignment.unconfirmed.retain(|resource, _| !resources.contains(resource));
                 }
@@ -412,28 +412,28 @@ impl Ledger {
         }
     }
 
-    fn newest(&mut self, epoch: Epoch) -> Option<&mut Claim> {
+    fn current_claim_mut(&mut self, epoch: Epoch) -> Option<&mut Claim> {
         self.claim.as_mut().filter(|c| c.epoch == epoch)
     }
 
-    fn claim(&mut self, epoch: Epoch, member: &Name, term: Term, at: WallMs, routes: &[RouteKey]) {
+    fn apply_claim(&mut self, epoch: Epoch, member: &Name, term: Term, at: WallMs, routes: &[RouteKey]) {
         let previous = self.claim.as_ref().map(|c| c.member.clone());
         let planned = self.handover.take().filter(|h| {
             h.to == *member && Some(&h.from) == previous.as_ref() && Some(term.0) == h.term.0.checked_add(1)
         });
         let kind = match (&previous, &planned) {
-            (None, _) => Kind::First,
-            (Some(p), _) if p == member => Kind::Renewal,
-            (Some(_), Some(_)) => Kind::Switchover,
-            (Some(_), None) => Kind::Failover,
+            (None, _) => MoveKind::First,
+            (Some(p), _) if p == member => MoveKind::Renewal,
+            (Some(_), Some(_)) => MoveKind::Switchover,
+            (Some(_), None) => MoveKind::Failover,
         };
-        if kind != Kind::Renewal {
+        if kind != MoveKind::Renewal {
             let (reason, stored_cause) = match (kind, planned) {
-                (Kind::First, _) => ("first start of the cluster".to_owned(), None),
+                (MoveKind::First, _) => ("first start of the cluster".to_owned(), None),
                 (_, Some(h)) => (h.reason, h.stored_cause),
                 (_, None) => ("leader lost".to_owned(), None),
             };
-            self.moves.push_back(Move {
+            self.moves.push_back(MoveRecord {
                 kind,
                 from: previous.clone(),
                 to: member.clone(),
@@ -444,7 +444,7 @@ impl Ledger {
                 at,
                 total_us: None,
                 in_sync: false,
-                phases: Phases::default(),
+                phases: MovePhases::default(),
                 request_ids: Vec::new(),
             });
             while self.moves.len() > MOVES_KEPT {

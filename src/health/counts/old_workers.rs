@@ -20,14 +20,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 const EMPTY_COUNTS_MAX: u32 = 3;
 
 #[derive(Default)]
-pub(super) struct OldWorkers {
+pub(super) struct OldWorkerConnections {
     connections: u64,
     /// How many counts in a row have found none.
     empty_counts: u32,
     pause_until: Option<Instant>,
 }
 
-impl OldWorkers {
+impl OldWorkerConnections {
     pub(super) fn connections(&self) -> u64 {
         self.connections
     }
@@ -51,7 +51,7 @@ mod tests {
 
     /// Returns the seconds of one minute at which the sockets are counted. The newest process has two connections.
     fn counted_at(took: Duration, on_host: fn(u64) -> u64) -> Vec<u64> {
-        let (mut workers, start) = (OldWorkers::default(), Instant::now());
+        let (mut workers, start) = (OldWorkerConnections::default(), Instant::now());
         let mut seconds = Vec::new();
         for second in 0..60 {
             let now = start + Duration::from_secs(second);

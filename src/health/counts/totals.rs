@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Sample;
+use super::ServiceCountsSample;
 use crate::query;
-use crate::stat::{CsvTable, Parser, Server};
+use crate::stat::{ServerStats, SocketResponseParser, StatsCsvParser};
 use vipd_model::ServerCount;
-use vipd_runtime::background::Worker;
+use vipd_runtime::background::BackgroundWorker;
 
 /// The pause between two counts doubles from the first of these to the second. It starts over once no count has been needed for
 /// as long as the second.
@@ -23,28 +23,30 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Default)]
-pub(super) struct Totals {
+pub(super) struct BackendServerTotals {
     known: BTreeMap<String, u32>,
     /// When the last pause ends, and its length.
     pause: Option<(Instant, Duration)>,
 }
 
-impl Totals {
+impl BackendServerTotals {
     /// Takes the totals that `sample` has, and asks HAProxy for those that are in doubt.
-    pub(super) async fn update(&mut self, socket: &Path, sample: &Sample) {
+    pub(super) async fn update(&mut self, socket: &Path, sample: &ServiceCountsSample) {
         let due = self.take_due(Instant::now(), sample);
         if due.is_empty() {
             return;
         }
         let commands: Vec<String> = due.iter().map(|(_, id)| format!("show stat {id} 4 -1")).collect();
         let commands = format!("{}\n", commands.join("; "));
-        let counted =
-            query::ask(socket, commands.as_bytes(), &Worker::default(), || TotalsParser::new(due)).await;
+        let counted = query::ask(socket, commands.as_bytes(), &BackgroundWorker::default(), || {
+            ServerTotalsParser::new(due)
+        })
+        .await;
         self.known.extend(counted.parsed.unwrap_or_default());
     }
 
     /// Returns the name and the id of each backend that has to be counted now.
-    fn take_due(&mut self, now: Instant, sample: &Sample) -> Vec<(String, u64)> {
+    fn take_due(&mut self, now: Instant, sample: &ServiceCountsSample) -> Vec<(String, u64)> {
         self.known.retain(|name, _| sample.backends.contains_key(name));
         let mut in_doubt = Vec::new();
         for (name, backend) in &sample.backends {
@@ -67,7 +69,7 @@ impl Totals {
     }
 
     /// Adds the totals to the backends of `sample`. A total below the servers that are up is outdated.
-    pub(super) fn complete(&self, sample: &Sample) -> BTreeMap<String, ServerCount> {
+    pub(super) fn complete(&self, sample: &ServiceCountsSample) -> BTreeMap<String, ServerCount> {
         let mut counts = BTreeMap::new();
         for (name, backend) in &sample.backends {
             let up = backend.servers.up;
@@ -79,26 +81,26 @@ impl Totals {
 }
 
 /// Parses one table for each of the backends that were asked for. A table that is cut off counts for nothing.
-struct TotalsParser {
+struct ServerTotalsParser {
     /// The backends whose tables have not ended yet.
     asked: VecDeque<String>,
-    table: CsvTable<{ Server::COLUMNS.len() }>,
+    table: StatsCsvParser<{ ServerStats::COLUMNS.len() }>,
     count: u32,
     totals: Vec<(String, u32)>,
 }
 
-impl TotalsParser {
+impl ServerTotalsParser {
     fn new(asked: Vec<(String, u64)>) -> Self {
         let asked = asked.into_iter().map(|(name, _)| name).collect();
-        Self { asked, table: CsvTable::new(Server::COLUMNS), count: 0, totals: Vec::new() }
+        Self { asked, table: StatsCsvParser::new(ServerStats::COLUMNS), count: 0, totals: Vec::new() }
     }
 }
 
-impl Parser for TotalsParser {
+impl SocketResponseParser for ServerTotalsParser {
     type Output = Vec<(String, u32)>;
 
     fn on_line(&mut self, line: &str) {
-        if let Some(server) = self.table.row(line).map(Server::of_row) {
+        if let Some(server) = self.table.row(line).map(ServerStats::of_row) {
             // After a reload, the number of a backend may select another one.
             let is_asked = self.asked.front().is_some_and(|name| name == server.backend);
             self.count += u32::from(is_asked && !server.is_unresolved);
@@ -108,7 +110,7 @@ impl Parser for TotalsParser {
             {
                 self.totals.push((name, self.count));
             }
-            (self.table, self.count) = (CsvTable::new(Server::COLUMNS), 0);
+            (self.table, self.count) = (StatsCsvParser::new(ServerStats::COLUMNS), 0);
         }
     }
 
@@ -119,17 +121,20 @@ impl Parser for TotalsParser {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Backend;
+    use super::super::BackendServerCount;
     use super::*;
 
-    fn sample(up: u32, total: Option<u32>) -> Sample {
-        let backend = Backend { id: 4, servers: ServerCount { up, total } };
-        Sample { backends: [("shop".to_owned(), backend)].into(), ..Sample::default() }
+    fn sample(up: u32, total: Option<u32>) -> ServiceCountsSample {
+        let backend = BackendServerCount { id: 4, servers: ServerCount { up, total } };
+        ServiceCountsSample {
+            backends: [("shop".to_owned(), backend)].into(),
+            ..ServiceCountsSample::default()
+        }
     }
 
     /// Returns the seconds of one hour at which HAProxy is asked. The backend has three servers.
-    fn asked_at(sample_at: impl Fn(u64) -> Sample) -> Vec<u64> {
-        let (mut totals, start) = (Totals::default(), Instant::now());
+    fn asked_at(sample_at: impl Fn(u64) -> ServiceCountsSample) -> Vec<u64> {
+        let (mut totals, start) = (BackendServerTotals::default(), Instant::now());
         let mut seconds = Vec::new();
         for second in 0..3600 {
             for (name, _) in totals.take_due(start + Duration::from_secs(second), &sample_at(second)) {
@@ -162,7 +167,7 @@ mod tests {
 
     #[test]
     fn an_outdated_total_is_not_shown() {
-        let totals = Totals { known: [("shop".to_owned(), 3)].into(), pause: None };
+        let totals = BackendServerTotals { known: [("shop".to_owned(), 3)].into(), pause: None };
         let total = |up| totals.complete(&sample(up, None))["shop"].total;
         assert_eq!([total(2), total(3), total(4)], [Some(3), Some(3), None]);
     }
@@ -173,7 +178,7 @@ mod tests {
         let shop = "shop,a,UP\nshop,b,DOWN\nshop,c,MAINT\nshop,d,MAINT (resolution)\n";
         let answer = format!("{head}{shop}\n{head}\n{head}mail,a,UP\n");
         let asked = ["shop", "empty", "mail"].map(|name| (name.to_owned(), 0));
-        let totals = crate::stat::parse([answer], TotalsParser::new(asked.into())).unwrap();
+        let totals = crate::stat::parse([answer], ServerTotalsParser::new(asked.into())).unwrap();
         assert_eq!(totals, [("shop".to_owned(), 3), ("empty".to_owned(), 0)]);
     }
 }

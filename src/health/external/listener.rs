@@ -13,11 +13,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::protocol::{Connection, Hello, Refusal, Request, printable};
-use vipd_config::{ExternalCheck, InForce};
-use vipd_runtime::log_limit::Refusals;
+use super::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, CheckerRequest, printable};
+use vipd_config::{ActiveConfig, ExternalCheckConfig};
+use vipd_runtime::log_limit::RequestLogLimiter;
 use vipd_transport::conn::accept;
-use vipd_transport::conn::socket::UserDatabase;
+use vipd_transport::conn::socket::UnixUserDatabase;
 
 /// The maximum number of connections that are waiting to be authorized. At the limit, a new connection evicts the
 /// oldest. Authorized checkers are not counted, so other users cannot evict them.
@@ -27,26 +27,26 @@ const UNADMITTED_MAX: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A checker that is authorized to report results for the check `name`.
-pub(super) struct Checker {
+pub(super) struct AuthorizedChecker {
     pub name: String,
     /// The check's `user` setting at the time when the checker was authorized.
     pub admitted_for: String,
     /// A description of the checker's process, for use in log and error messages.
     pub process: String,
-    pub connection: Connection,
+    pub connection: CheckerConnection,
 }
 
 /// Accepts connections, and sends each authorized checker to `admitted`. Never returns.
 pub(super) async fn run(
     listener: UnixListener,
-    config: watch::Receiver<InForce>,
-    admitted: mpsc::Sender<Checker>,
+    config: watch::Receiver<ActiveConfig>,
+    admitted: mpsc::Sender<AuthorizedChecker>,
 ) {
-    let admission = Arc::new(Admission {
+    let admission = Arc::new(CheckerAuthorizer {
         config,
         admitted,
-        users: UserDatabase::default(),
-        refusals: Refusals::default(),
+        users: UnixUserDatabase::default(),
+        refusals: RequestLogLimiter::default(),
     });
     let mut waiting: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -61,39 +61,44 @@ pub(super) async fn run(
     }
 }
 
-struct Admission {
-    config: watch::Receiver<InForce>,
-    admitted: mpsc::Sender<Checker>,
-    users: UserDatabase,
-    refusals: Refusals,
+struct CheckerAuthorizer {
+    config: watch::Receiver<ActiveConfig>,
+    admitted: mpsc::Sender<AuthorizedChecker>,
+    users: UnixUserDatabase,
+    refusals: RequestLogLimiter,
 }
 
-impl Admission {
+impl CheckerAuthorizer {
     async fn greet(self: Arc<Self>, stream: UnixStream) {
         let Ok(peer) = stream.peer_cred() else { return };
         // The id is 0 if the process is in another PID namespace.
         let pid = peer.pid().filter(|pid| *pid > 0);
         let process = pid.map_or_else(|| "a process".to_owned(), |pid| format!("process {pid}"));
-        let mut connection = Connection::new(stream);
-        let Ok(Ok(hello)) = timeout(HELLO_TIMEOUT, connection.receive::<Hello>()).await else { return };
+        let mut connection = CheckerConnection::new(stream);
+        let Ok(Ok(hello)) = timeout(HELLO_TIMEOUT, connection.receive::<CheckerHello>()).await else {
+            return;
+        };
         match self.authorize(hello.name.as_deref(), peer.uid()).await {
-            Ok(ExternalCheck { name, user, .. }) => {
-                let _ = self.admitted.send(Checker { name, admitted_for: user, process, connection }).await;
+            Ok(ExternalCheckConfig { name, user, .. }) => {
+                let _ = self
+                    .admitted
+                    .send(AuthorizedChecker { name, admitted_for: user, process, connection })
+                    .await;
             }
             Err(refusal) => {
                 self.refusals.log(&process, format_args!("a checker is refused: {}", refusal.cause));
-                let _ = connection.send(&Request::Refuse(refusal)).await;
+                let _ = connection.send(&CheckerRequest::Refuse(refusal)).await;
             }
         }
     }
 
-    async fn authorize(&self, name: Option<&str>, uid: u32) -> Result<ExternalCheck, Refusal> {
+    async fn authorize(&self, name: Option<&str>, uid: u32) -> Result<ExternalCheckConfig, CheckerRefusal> {
         let check = find(&self.config.borrow().config.health.checks, name)?;
         if uid == 0 || self.users.has_uid(&check.user, uid).await {
             return Ok(check);
         }
-        let ExternalCheck { name, user, .. } = check;
-        Err(Refusal {
+        let ExternalCheckConfig { name, user, .. } = check;
+        Err(CheckerRefusal {
             is_wrong_name: false,
             cause: format!(
                 "uid {uid} may not report for the check {name}: that is for root and the user {user}"
@@ -105,7 +110,7 @@ impl Admission {
     }
 }
 
-fn find(checks: &[ExternalCheck], name: Option<&str>) -> Result<ExternalCheck, Refusal> {
+fn find(checks: &[ExternalCheckConfig], name: Option<&str>) -> Result<ExternalCheckConfig, CheckerRefusal> {
     let found = match (name, checks) {
         (Some(name), _) => checks.iter().find(|check| check.name == name),
         (None, [only]) => Some(only),
@@ -123,6 +128,6 @@ fn find(checks: &[ExternalCheck], name: Option<&str>) -> Result<ExternalCheck, R
             }
             None => (format!("vipd has several checks: {names}"), "choose one with --name".to_owned()),
         };
-        Refusal { is_wrong_name: true, cause, next }
+        CheckerRefusal { is_wrong_name: true, cause, next }
     })
 }

@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{mpsc, watch};
 
-use self::listener::Checker;
-use self::monitor::{Assessments, MonitorHandle};
+use self::listener::AuthorizedChecker;
+use self::monitor::{CheckMonitorHandle, ExternalCheckAssessments};
 use super::judge::combine_spreads;
-use vipd_config::{ExternalCheck, InForce, MAX_CHECKS};
-use vipd_model::{Checkup, Health};
+use vipd_config::{ActiveConfig, ExternalCheckConfig, MAX_CHECKS};
+use vipd_model::{Health, HealthSummary};
 use vipd_runtime::send_if_changed;
-use vipd_transport::conn::socket::{SocketError, listen_for_everybody};
+use vipd_transport::conn::socket::{UnixSocketError, listen_for_everybody};
 
 /// Starts serving the checkers, and returns a receiver for the member's overall health. That health combines vipd's own
 /// checks (`own`) with the external checks. The task applies configuration reloads, and runs until the last receiver is
@@ -32,14 +32,15 @@ use vipd_transport::conn::socket::{SocketError, listen_for_everybody};
 /// # Errors
 /// The checkers' socket cannot be created.
 pub fn serve(
-    mut config: watch::Receiver<InForce>,
-    mut own: watch::Receiver<Checkup>,
-) -> Result<watch::Receiver<Checkup>, SocketError> {
+    mut config: watch::Receiver<ActiveConfig>,
+    mut own: watch::Receiver<HealthSummary>,
+) -> Result<watch::Receiver<HealthSummary>, UnixSocketError> {
     let Some(path) = config.borrow().config.check_socket() else { return Ok(own) };
     let (admitted, mut checkers) = mpsc::channel(MAX_CHECKS);
     let listener = tokio::spawn(listener::run(listen_for_everybody(&path)?, config.clone(), admitted));
-    let (assessments_tx, mut assessments) = watch::channel(Assessments::new());
-    let mut monitors = Monitors { handles: BTreeMap::new(), assessments: assessments_tx, own: own.clone() };
+    let (assessments_tx, mut assessments) = watch::channel(ExternalCheckAssessments::new());
+    let mut monitors =
+        ExternalCheckMonitors { handles: BTreeMap::new(), assessments: assessments_tx, own: own.clone() };
     monitors.configure(&config.borrow_and_update().config.health.checks);
     let (tx, rx) = watch::channel(together(&own.borrow_and_update(), &assessments.borrow_and_update()));
     tokio::spawn(async move {
@@ -61,11 +62,11 @@ pub fn serve(
     Ok(rx)
 }
 
-pub(super) fn together(own: &Checkup, external: &Assessments) -> Checkup {
+pub(super) fn together(own: &HealthSummary, external: &ExternalCheckAssessments) -> HealthSummary {
     let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
     let spread = combine_spreads(failing.map(|check| check.spread), own.proxies_down.as_ref());
     let is_external_failing = external.values().any(|check| check.health.is_unhealthy());
-    Checkup {
+    HealthSummary {
         health: worst(&own.health, external),
         spread,
         has_only_lost_socket: own.has_only_lost_socket && !is_external_failing,
@@ -75,7 +76,7 @@ pub(super) fn together(own: &Checkup, external: &Assessments) -> Checkup {
 
 /// Combines the results of all checks. The member is unhealthy if any check has failed, and healthy only if every
 /// external check has passed.
-fn worst(own: &Health, external: &Assessments) -> Health {
+fn worst(own: &Health, external: &ExternalCheckAssessments) -> Health {
     let all = || std::iter::once(own).chain(external.values().map(|check| &check.health));
     let failures: Vec<&str> = all()
         .filter_map(|health| if let Health::Unhealthy(why) = health { Some(&**why) } else { None })
@@ -91,14 +92,14 @@ fn worst(own: &Health, external: &Assessments) -> Health {
 }
 
 /// The monitors of the configured checks. Monitors survive a reload, so each check keeps its assessment and its checker.
-struct Monitors {
-    handles: BTreeMap<String, MonitorHandle>,
-    assessments: watch::Sender<Assessments>,
-    own: watch::Receiver<Checkup>,
+struct ExternalCheckMonitors {
+    handles: BTreeMap<String, CheckMonitorHandle>,
+    assessments: watch::Sender<ExternalCheckAssessments>,
+    own: watch::Receiver<HealthSummary>,
 }
 
-impl Monitors {
-    fn configure(&mut self, checks: &[ExternalCheck]) {
+impl ExternalCheckMonitors {
+    fn configure(&mut self, checks: &[ExternalCheckConfig]) {
         self.handles.retain(|name, _| checks.iter().any(|check| check.name == *name));
         self.assessments.send_modify(|all| all.retain(|name, _| self.handles.contains_key(name)));
         for check in checks {
@@ -106,14 +107,14 @@ impl Monitors {
                 .entry(check.name.clone())
                 .and_modify(|monitor| monitor.configure(check))
                 .or_insert_with(|| {
-                    MonitorHandle::spawn(check.clone(), self.assessments.clone(), self.own.clone())
+                    CheckMonitorHandle::spawn(check.clone(), self.assessments.clone(), self.own.clone())
                 });
         }
     }
 
     /// Passes the checker to its monitor. If the check has been removed meanwhile, the checker is disconnected, and
     /// learns why when it reconnects.
-    fn attach(&self, checker: Checker) {
+    fn attach(&self, checker: AuthorizedChecker) {
         if let Some(monitor) = self.handles.get(&checker.name) {
             monitor.attach(checker);
         }

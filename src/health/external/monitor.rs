@@ -10,11 +10,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::listener::Checker;
-use super::protocol::{Outcome, Refusal, Request, printable};
-use crate::judge::{Judge, Probe};
-use vipd_config::ExternalCheck;
-use vipd_model::{Checkup, Health, millis};
+use super::listener::AuthorizedChecker;
+use super::protocol::{CheckerRefusal, CheckerRequest, ExternalCheckOutcome, printable};
+use crate::judge::{HealthJudge, HealthProbeResult};
+use vipd_config::ExternalCheckConfig;
+use vipd_model::{Health, HealthSummary, millis};
 use vipd_runtime::send_if_changed;
 
 /// A check fails once it has had no checker for this long. This leaves enough time to restart the checker or vipd.
@@ -32,27 +32,27 @@ const ARRIVALS_MAX: usize = 4;
 const LATE_FAILURE_LIMIT: Duration = Duration::from_millis(900);
 
 /// The assessment of each check, by its name.
-pub(super) type Assessments = BTreeMap<String, Checkup>;
+pub(super) type ExternalCheckAssessments = BTreeMap<String, HealthSummary>;
 
 /// A running monitor. Dropping the handle stops the monitor and disconnects its checker.
-pub(super) struct MonitorHandle {
-    check: watch::Sender<ExternalCheck>,
-    arrivals: mpsc::Sender<Checker>,
+pub(super) struct CheckMonitorHandle {
+    check: watch::Sender<ExternalCheckConfig>,
+    arrivals: mpsc::Sender<AuthorizedChecker>,
     task: JoinHandle<()>,
 }
 
-impl MonitorHandle {
+impl CheckMonitorHandle {
     /// Starts a monitor for `check`. Its entry in `assessments` is unknown until the first result arrives.
     pub(super) fn spawn(
-        check: ExternalCheck,
-        assessments: watch::Sender<Assessments>,
-        own: watch::Receiver<Checkup>,
+        check: ExternalCheckConfig,
+        assessments: watch::Sender<ExternalCheckAssessments>,
+        own: watch::Receiver<HealthSummary>,
     ) -> Self {
         let unknown = Health::Unknown(reason(&check, "no result yet"));
         assessments.send_modify(|all| drop(all.insert(check.name.clone(), unknown.into())));
         let (check_tx, check_rx) = watch::channel(check.clone());
         let (arrivals, arrivals_rx) = mpsc::channel(ARRIVALS_MAX);
-        let monitor = Monitor {
+        let monitor = ExternalCheckMonitor {
             check,
             assessments,
             own,
@@ -63,29 +63,29 @@ impl MonitorHandle {
         Self { check: check_tx, arrivals, task: tokio::spawn(monitor.run(check_rx, arrivals_rx)) }
     }
 
-    pub(super) fn configure(&self, check: &ExternalCheck) {
+    pub(super) fn configure(&self, check: &ExternalCheckConfig) {
         send_if_changed(&self.check, check.clone());
     }
 
-    pub(super) fn attach(&self, checker: Checker) {
+    pub(super) fn attach(&self, checker: AuthorizedChecker) {
         let _ = self.arrivals.try_send(checker);
     }
 }
 
-impl Drop for MonitorHandle {
+impl Drop for CheckMonitorHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct Monitor {
-    check: ExternalCheck,
-    assessments: watch::Sender<Assessments>,
+struct ExternalCheckMonitor {
+    check: ExternalCheckConfig,
+    assessments: watch::Sender<ExternalCheckAssessments>,
     /// The result of vipd's own checks, which says whether HAProxy is busy.
-    own: watch::Receiver<Checkup>,
+    own: watch::Receiver<HealthSummary>,
     /// `None` until the first result.
-    judge: Option<Judge>,
-    session: Option<Session>,
+    judge: Option<HealthJudge>,
+    session: Option<CheckerSession>,
     /// The time since which the check has had no working checker. It is cleared when an outcome arrives, not when a
     /// checker connects, so a checker that crashes on every run still counts as missing. It is also cleared when
     /// `CHECKER_GRACE` expires and the check fails.
@@ -93,16 +93,20 @@ struct Monitor {
 }
 
 /// The connected checker.
-struct Session {
-    checker: Checker,
+struct CheckerSession {
+    checker: AuthorizedChecker,
     /// When the newest run began.
     started: Instant,
     /// The deadline for the outcome of the current run. `None` between runs.
     deadline: Option<Instant>,
 }
 
-impl Monitor {
-    async fn run(mut self, mut check: watch::Receiver<ExternalCheck>, mut arrivals: mpsc::Receiver<Checker>) {
+impl ExternalCheckMonitor {
+    async fn run(
+        mut self,
+        mut check: watch::Receiver<ExternalCheckConfig>,
+        mut arrivals: mpsc::Receiver<AuthorizedChecker>,
+    ) {
         loop {
             let wake_at = self.wake_at();
             tokio::select! {
@@ -128,8 +132,8 @@ impl Monitor {
 
     async fn on_timer(&mut self) {
         match self.session.take() {
-            Some(Session { checker, deadline: None, .. }) => self.start_run(checker).await,
-            Some(Session { checker, deadline: Some(_), .. }) => {
+            Some(CheckerSession { checker, deadline: None, .. }) => self.start_run(checker).await,
+            Some(CheckerSession { checker, deadline: Some(_), .. }) => {
                 self.note(self.failure(&format!("its checker ({}) sent no result in time", checker.process)));
                 self.disconnect();
             }
@@ -144,7 +148,7 @@ impl Monitor {
         }
     }
 
-    fn on_received(&mut self, received: io::Result<Outcome>) {
+    fn on_received(&mut self, received: io::Result<ExternalCheckOutcome>) {
         let was_running = self.session.as_mut().and_then(|session| session.deadline.take()).is_some();
         match received {
             Ok(outcome) if was_running => self.on_outcome(outcome),
@@ -152,32 +156,32 @@ impl Monitor {
         }
     }
 
-    fn on_outcome(&mut self, outcome: Outcome) {
+    fn on_outcome(&mut self, outcome: ExternalCheckOutcome) {
         self.missing_since = None;
         let has_waited =
             self.session.as_ref().is_some_and(|session| session.started.elapsed() >= LATE_FAILURE_LIMIT);
-        let is_late = has_waited || matches!(outcome, Outcome::TimedOut { .. });
+        let is_late = has_waited || matches!(outcome, ExternalCheckOutcome::TimedOut { .. });
         let probe = match outcome {
-            Outcome::Passed => Probe::Passed,
+            ExternalCheckOutcome::Passed => HealthProbeResult::Passed,
             // If HAProxy is under load and the command took a long time to fail, report `Busy` instead of a failure.
             // The command's request may have been waiting in HAProxy's queue.
-            Outcome::Failed { reason } | Outcome::TimedOut { reason }
+            ExternalCheckOutcome::Failed { reason } | ExternalCheckOutcome::TimedOut { reason }
                 if is_late && self.own.borrow().is_loaded() =>
             {
-                Probe::Busy(reason)
+                HealthProbeResult::Busy(reason)
             }
             // vipd does not know what the command tests, so assume that the failure may affect all members.
-            Outcome::Failed { reason: why } | Outcome::TimedOut { reason: why } => {
-                Probe::Rejected(reason(&self.check, &printable(&why)))
+            ExternalCheckOutcome::Failed { reason: why } | ExternalCheckOutcome::TimedOut { reason: why } => {
+                HealthProbeResult::Rejected(reason(&self.check, &printable(&why)))
             }
         };
         self.note(probe);
     }
 
-    async fn on_arrival(&mut self, mut checker: Checker) {
-        if let Some(Session { checker: first, .. }) = &self.session {
+    async fn on_arrival(&mut self, mut checker: AuthorizedChecker) {
+        if let Some(CheckerSession { checker: first, .. }) = &self.session {
             let name = &self.check.name;
-            let refusal = Request::Refuse(Refusal {
+            let refusal = CheckerRequest::Refuse(CheckerRefusal {
                 is_wrong_name: false,
                 cause: format!("the check {name} already has a checker: {}", first.process),
                 next: format!(
@@ -191,7 +195,7 @@ impl Monitor {
     }
 
     /// Applies the check's new settings. Keeps the assessment, so that a reload by itself does not move the VIP.
-    fn on_reload(&mut self, check: ExternalCheck) {
+    fn on_reload(&mut self, check: ExternalCheckConfig) {
         let old = std::mem::replace(&mut self.check, check);
         if old.user != self.check.user {
             // Force the checker to reconnect, so that it is authorized against the new `user` setting.
@@ -202,14 +206,14 @@ impl Monitor {
         }
     }
 
-    async fn start_run(&mut self, mut checker: Checker) {
+    async fn start_run(&mut self, mut checker: AuthorizedChecker) {
         let timeout_ms = millis(self.check.timeout);
-        let request = Request::Run { name: self.check.name.clone(), timeout_ms };
+        let request = CheckerRequest::Run { name: self.check.name.clone(), timeout_ms };
         // The send blocks only if the checker has left earlier requests unread and the socket buffer is full.
         if let Ok(Ok(())) = timeout(REPORT_TIMEOUT, checker.connection.send(&request)).await {
             let started = Instant::now();
             let deadline = Some(started + self.check.timeout + REPORT_TIMEOUT);
-            self.session = Some(Session { checker, started, deadline });
+            self.session = Some(CheckerSession { checker, started, deadline });
         } else {
             self.disconnect();
         }
@@ -222,24 +226,25 @@ impl Monitor {
 
     /// Records a result. The first one sets the assessment at once, as in keepalived. Otherwise a restart of vipd would
     /// hide a failing check for `fall` intervals.
-    fn note(&mut self, probe: Probe) {
+    fn note(&mut self, probe: HealthProbeResult) {
         match &mut self.judge {
             Some(judge) => judge.note(probe),
             None => self.decide(&probe),
         }
     }
 
-    fn decide(&mut self, probe: &Probe) {
-        self.judge.get_or_insert_with(|| Judge::new(self.check.rise, self.check.fall)).decide(probe);
+    fn decide(&mut self, probe: &HealthProbeResult) {
+        self.judge.get_or_insert_with(|| HealthJudge::new(self.check.rise, self.check.fall)).decide(probe);
     }
 
-    fn failure(&self, what: &str) -> Probe {
-        Probe::Failed(reason(&self.check, what))
+    fn failure(&self, what: &str) -> HealthProbeResult {
+        HealthProbeResult::Failed(reason(&self.check, what))
     }
 
     fn publish(&self) {
         let Some(judge) = &self.judge else { return };
-        let assessment = Checkup { spread: judge.spread(self.check.interval), ..judge.assessment().into() };
+        let assessment =
+            HealthSummary { spread: judge.spread(self.check.interval), ..judge.assessment().into() };
         self.assessments.send_if_modified(|all| {
             all.get_mut(&self.check.name)
                 .is_some_and(|shown| std::mem::replace(shown, assessment.clone()) != assessment)
@@ -248,13 +253,13 @@ impl Monitor {
 }
 
 /// Waits for the checker's next outcome, or for ever if no checker is connected. Cancel-safe.
-async fn receive(session: &mut Option<Session>) -> io::Result<Outcome> {
+async fn receive(session: &mut Option<CheckerSession>) -> io::Result<ExternalCheckOutcome> {
     match session {
         Some(session) => session.checker.connection.receive().await,
         None => pending().await,
     }
 }
 
-fn reason(check: &ExternalCheck, what: &str) -> String {
+fn reason(check: &ExternalCheckConfig, what: &str) -> String {
     format!("external check {}: {what}", check.name)
 }

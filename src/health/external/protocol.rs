@@ -25,7 +25,7 @@ const REASON_MAX_CHARS: usize = 200;
 
 /// The checker's first message.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Hello {
+pub struct CheckerHello {
     /// The name of the check. May be `None` if only one check is configured.
     pub name: Option<String>,
 }
@@ -33,18 +33,18 @@ pub struct Hello {
 /// A message from vipd to a checker.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub enum Request {
+pub enum CheckerRequest {
     /// Tells the checker to run its command once, immediately.
     Run {
         name: String,
         timeout_ms: u64,
     },
-    Refuse(Refusal),
+    Refuse(CheckerRefusal),
 }
 
 /// The reason why vipd refuses a checker.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct CheckerRefusal {
     /// True if the checker did not name a configured check. False if the check exists, but this checker is not allowed
     /// to report results for it.
     pub is_wrong_name: bool,
@@ -55,7 +55,7 @@ pub struct Refusal {
 /// The result of one run.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum ExternalCheckOutcome {
     Passed,
     Failed { reason: String },
     TimedOut { reason: String },
@@ -73,13 +73,13 @@ pub fn printable(text: &str) -> String {
 
 /// One end of the connection between vipd and a checker.
 #[derive(Debug)]
-pub struct Connection {
+pub struct CheckerConnection {
     stream: BufReader<UnixStream>,
     /// The bytes of the next message that have been received so far.
     line: Vec<u8>,
 }
 
-impl Connection {
+impl CheckerConnection {
     pub fn new(stream: UnixStream) -> Self {
         Self { stream: BufReader::new(stream), line: Vec::new() }
     }

@@ -1,15 +1,15 @@
 use super::*;
 
-fn probe(letter: char) -> Probe {
+fn probe(letter: char) -> HealthProbeResult {
     match letter {
-        'p' => Probe::Passed,
-        'f' => Probe::Failed("failed".to_owned()),
-        'a' => Probe::Absent("absent".to_owned()),
-        'm' => Probe::Mute("mute".to_owned()),
-        'r' => Probe::Refused("refused".to_owned()),
-        'n' => Probe::Rejected("no".to_owned()),
-        'b' => Probe::Busy("busy".to_owned()),
-        's' => Probe::Silent("silent".to_owned()),
+        'p' => HealthProbeResult::Passed,
+        'f' => HealthProbeResult::Failed("failed".to_owned()),
+        'a' => HealthProbeResult::Absent("absent".to_owned()),
+        'm' => HealthProbeResult::Mute("mute".to_owned()),
+        'r' => HealthProbeResult::Refused("refused".to_owned()),
+        'n' => HealthProbeResult::Rejected("no".to_owned()),
+        'b' => HealthProbeResult::Busy("busy".to_owned()),
+        's' => HealthProbeResult::Silent("silent".to_owned()),
         other => panic!("{other} is no probe"),
     }
 }
@@ -25,7 +25,7 @@ fn letter(health: &Health) -> char {
 
 /// Returns the assessment after each probe, one letter for each.
 fn verdicts_for(rise: u32, fall: u32, probes: &str) -> String {
-    let mut judge = Judge::new(rise, fall);
+    let mut judge = HealthJudge::new(rise, fall);
     let each = |letter_of_probe| {
         judge.note(probe(letter_of_probe));
         letter(&judge.assessment())
@@ -97,7 +97,7 @@ fn every_short_sequence_follows_the_rules() {
     }
 }
 
-/// Computes the last assessment from the history of probes and assessments, without the counters that `Judge` uses.
+/// Computes the last assessment from the history of probes and assessments, without the counters that `HealthJudge` uses.
 fn expected_verdict(rise: usize, fall: usize, probes: &str, assessments: &str) -> char {
     // Replace each refusal with `Absent` if the process was seen alive earlier, and with `Failed` otherwise.
     let lived = |until: usize| probes[..until].contains(['p', 's']);
@@ -124,7 +124,7 @@ fn expected_verdict(rise: usize, fall: usize, probes: &str, assessments: &str) -
 
 #[test]
 fn falling_lasts_from_first_failure_to_verdict() {
-    let mut judge = Judge::new(2, 3);
+    let mut judge = HealthJudge::new(2, 3);
     let falling: Vec<bool> = "pfffpp"
         .chars()
         .map(|c| {
@@ -139,7 +139,7 @@ fn falling_lasts_from_first_failure_to_verdict() {
 fn the_worst_known_verdict_wins() {
     let sick = |why: &str| Health::Unhealthy(why.to_owned());
     let unknown = |why: &str| Health::Unknown(why.to_owned());
-    let strong = |health: &Health| Assessment { health: health.clone(), is_weak: false };
+    let strong = |health: &Health| HealthAssessment { health: health.clone(), is_weak: false };
     for (a, b, both) in [
         (Health::Healthy, Health::Healthy, Health::Healthy),
         (Health::Healthy, unknown("x"), Health::Healthy),
@@ -161,7 +161,7 @@ fn the_worst_known_verdict_wins() {
     }
     assert_eq!(combine(&[]), Health::NotChecked);
     // A weak failure, such as an unresponsive runtime socket, counts only if no other check passes.
-    let silence = Assessment { health: sick("x"), is_weak: true };
+    let silence = HealthAssessment { health: sick("x"), is_weak: true };
     for (other, both) in [
         (Health::Healthy, Health::Healthy),
         (sick("y"), sick("x; y")),
@@ -174,11 +174,14 @@ fn the_worst_known_verdict_wins() {
 
 #[test]
 fn a_passing_check_overrides_an_absent_socket() {
-    let mut judge = Judge::new(1, 1);
-    judge.note(Probe::Absent("no such file".into()));
-    let absent = Assessment { health: judge.assessment(), is_weak: false };
+    let mut judge = HealthJudge::new(1, 1);
+    judge.note(HealthProbeResult::Absent("no such file".into()));
+    let absent = HealthAssessment { health: judge.assessment(), is_weak: false };
     assert_eq!(combine(std::slice::from_ref(&absent)), Health::Absent("no such file".into()));
-    assert_eq!(combine(&[absent, Assessment { health: Health::Healthy, is_weak: false }]), Health::Healthy);
-    judge.note(Probe::Mute("permission denied".into()));
+    assert_eq!(
+        combine(&[absent, HealthAssessment { health: Health::Healthy, is_weak: false }]),
+        Health::Healthy
+    );
+    judge.note(HealthProbeResult::Mute("permission denied".into()));
     assert_eq!(judge.assessment(), Health::Unknown("permission denied".into()));
 }

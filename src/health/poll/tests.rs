@@ -4,9 +4,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
-use crate::stat::{Proxy, Server};
-use crate::traffic::Meter;
-use vipd_model::{Backends, ProxiesDown};
+use crate::stat::{ProxyStats, ServerStats};
+use crate::traffic::TrafficMeter;
+use vipd_model::{BackendStates, ProxyStates};
 
 const NEW: &str = "Pid: 1\nUptime_sec: 9";
 const UP: &str = "shop,BACKEND,UP,0,1,0,,0,1,0";
@@ -17,7 +17,7 @@ const PASSED: &str = "shop,UP,0,L4OK,one\n\n";
 struct Bench {
     _directory: tempfile::TempDir,
     listener: UnixListener,
-    poller: Poller,
+    poller: StatsPoller,
     /// The table that HAProxy has begun to send.
     table: Option<UnixStream>,
 }
@@ -31,8 +31,8 @@ async fn accept(listener: &UnixListener, command: &[u8]) -> UnixStream {
 }
 
 async fn send_overview(listener: &UnixListener, info: &str, rows: &str) {
-    let overview = format!("{info}\n\n# {}\n{rows}\n\n", Proxy::COLUMNS.join(","));
-    accept(listener, Overview::COMMANDS).await.write_all(overview.as_bytes()).await.unwrap();
+    let overview = format!("{info}\n\n# {}\n{rows}\n\n", ProxyStats::COLUMNS.join(","));
+    accept(listener, StatsOverview::COMMANDS).await.write_all(overview.as_bytes()).await.unwrap();
 }
 
 fn other_servers(kibibytes: usize) -> String {
@@ -44,17 +44,23 @@ impl Bench {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("admin.sock");
         let listener = UnixListener::bind(&path).unwrap();
-        let poller = Poller::new(path, Reader::new(["shop".to_owned()].into(), Meter::default()));
+        let poller = StatsPoller::new(
+            path,
+            StatsInterpreter::new(["shop".to_owned()].into(), TrafficMeter::default()),
+        );
         Self { _directory: directory, listener, poller, table: None }
     }
 
     /// Takes one reading. If that asks for the servers, HAProxy sends the beginning of a large table, and holds back the rest.
-    async fn attempt(&mut self, info: &str, rows: &str) -> Attempt {
+    async fn attempt(&mut self, info: &str, rows: &str) -> StatsPollOutcome {
         let haproxy = async {
             send_overview(&self.listener, info, rows).await;
             let table = self.table.insert(accept(&self.listener, SERVERS_COMMAND).await);
-            let head =
-                format!("# {}\n{}", Server::COLUMNS.join(","), other_servers(query::SMALL_RESPONSE >> 10));
+            let head = format!(
+                "# {}\n{}",
+                ServerStats::COLUMNS.join(","),
+                other_servers(query::SMALL_RESPONSE >> 10)
+            );
             table.write_all(head.as_bytes()).await.unwrap();
             std::future::pending().await
         };
@@ -64,11 +70,11 @@ impl Bench {
         }
     }
 
-    async fn read(&mut self, info: &str, rows: &str) -> ProxiesDown {
+    async fn read(&mut self, info: &str, rows: &str) -> ProxyStates {
         self.attempt(info, rows).await.reading.unwrap().down
     }
 
-    async fn backends(&mut self, info: &str, rows: &str) -> Backends {
+    async fn backends(&mut self, info: &str, rows: &str) -> BackendStates {
         self.read(info, rows).await.backends
     }
 
@@ -100,8 +106,15 @@ async fn a_small_table_is_part_of_its_reading() {
         let haproxy = async {
             send_overview(&bench.listener, "Maxconn: 100\nCurrConns: 100", UP).await;
             let mut table = accept(&bench.listener, SERVERS_COMMAND).await;
-            assert_matches!(load.get(), Some(Load::Full(_)), "the load does not wait for the servers");
-            table.write_all(format!("# {}\n{rows}", Server::COLUMNS.join(",")).as_bytes()).await.unwrap();
+            assert_matches!(
+                load.get(),
+                Some(HaproxyOverload::Full(_)),
+                "the load does not wait for the servers"
+            );
+            table
+                .write_all(format!("# {}\n{rows}", ServerStats::COLUMNS.join(",")).as_bytes())
+                .await
+                .unwrap();
         };
         let ((), attempt) = tokio::join!(haproxy, bench.poller.read(|early| load.set(early).unwrap()));
         assert_eq!(attempt.reading.unwrap().down.backends.up.contains("shop"), is_read);
@@ -150,8 +163,11 @@ async fn backends_do_not_wait_for_a_large_table() {
 #[tokio::test]
 async fn constant_reloads_hide_no_backend() {
     let mut bench = Bench::new();
-    let table =
-        format!("# {}\n{}{PASSED}", Server::COLUMNS.join(","), other_servers(query::SMALL_RESPONSE >> 10));
+    let table = format!(
+        "# {}\n{}{PASSED}",
+        ServerStats::COLUMNS.join(","),
+        other_servers(query::SMALL_RESPONSE >> 10)
+    );
     for pid in 1..50 {
         let haproxy = async {
             send_overview(&bench.listener, &format!("Pid: {pid}\nUptime_sec: 0"), UP).await;

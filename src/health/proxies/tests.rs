@@ -1,42 +1,43 @@
 use std::time::Duration;
 
 use super::*;
-use crate::servers::ServersParser;
-use crate::stat::{self, Server};
+use crate::servers::ServerStatsParser;
+use crate::stat::{self, ServerStats};
 
-fn reader() -> Reader {
-    Reader::new(["shop", "mail", "typo"].map(String::from).into(), Meter::default())
+fn reader() -> StatsInterpreter {
+    StatsInterpreter::new(["shop", "mail", "typo"].map(String::from).into(), TrafficMeter::default())
 }
 
-impl Reader {
-    /// `servers` has the columns of [`Server::COLUMNS`].
-    fn sees(&mut self, now: Instant, info: &str, rows: &[&str], servers: &[&str]) -> Reading {
+impl StatsInterpreter {
+    /// `servers` has the columns of [`ServerStats::COLUMNS`].
+    fn sees(&mut self, now: Instant, info: &str, rows: &[&str], servers: &[&str]) -> HaproxyReading {
         let answer =
-            format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
-        let table = format!("# {}\n{}\n\n", Server::COLUMNS.join(","), servers.join("\n"));
+            format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", ProxyStats::COLUMNS.join(","), rows.join("\n"));
+        let table = format!("# {}\n{}\n\n", ServerStats::COLUMNS.join(","), servers.join("\n"));
         // The chunks end in the middle of rows.
-        let overview = stat::parse(answer.as_bytes().chunks(7), OverviewParser::default()).unwrap();
-        let servers = stat::parse(table.as_bytes().chunks(7), ServersParser::new(now, &overview)).unwrap();
+        let overview = stat::parse(answer.as_bytes().chunks(7), StatsOverviewParser::default()).unwrap();
+        let servers =
+            stat::parse(table.as_bytes().chunks(7), ServerStatsParser::new(now, &overview)).unwrap();
         let servers = self.needs_servers(now, &overview).then_some(&servers);
         self.measure(now, &overview, servers);
         self.interpret(now, overview, servers)
     }
 }
 
-fn reading(info: &str, rows: &[&str]) -> Reading {
+fn reading(info: &str, rows: &[&str]) -> HaproxyReading {
     reader().sees(Instant::now(), info, rows, &[])
 }
 
 /// The proxies of a process that has run for a long time.
-fn with_servers(rows: &[&str], servers: &[&str]) -> ProxiesDown {
+fn with_servers(rows: &[&str], servers: &[&str]) -> ProxyStates {
     reader().sees(Instant::now(), "Uptime_sec: 999", rows, servers).down
 }
 
 #[test]
 fn a_reached_limit_is_named() {
     let open = "web,FRONTEND,OPEN,3,100,0,0,,,";
-    let full = |why: &str| Some(Load::Full(why.to_owned()));
-    let throttled = |why: &str| Some(Load::Throttled(why.to_owned()));
+    let full = |why: &str| Some(HaproxyOverload::Full(why.to_owned()));
+    let throttled = |why: &str| Some(HaproxyOverload::Throttled(why.to_owned()));
     for (info, row, load) in [
         ("Maxconn: 100\nCurrConns: 94", open, None),
         ("Maxconn: 100\nCurrConns: 95", open, full("it has reached its global maxconn of 100")),
@@ -92,8 +93,11 @@ fn only_a_used_up_limit_leaves_no_slot() {
     let no_slot = |info, row| Vec::from_iter(reading(info, &[row]).no_slot);
     let (open, full) = ("web,FRONTEND,OPEN,99,100,0,0,,,", "web,FRONTEND,OPEN,100,100,0,0,,,");
     assert_eq!(no_slot("Maxconn: 100\nCurrConns: 99", open), []);
-    assert_eq!(no_slot("Maxconn: 100\nCurrConns: 100", open), [NoSlot::Anywhere]);
-    assert_eq!(no_slot("Maxconn: 900\nCurrConns: 100", full), [NoSlot::Frontend("web".into())]);
+    assert_eq!(no_slot("Maxconn: 100\nCurrConns: 100", open), [ExhaustedConnectionLimit::Anywhere]);
+    assert_eq!(
+        no_slot("Maxconn: 900\nCurrConns: 100", full),
+        [ExhaustedConnectionLimit::Frontend("web".into())]
+    );
 }
 
 #[test]
@@ -103,9 +107,16 @@ fn counters_are_kept_of_backends_that_are_down_or_required() {
         "shop,BACKEND,UP,0,1,0,,2,1,0,7,9",
         "api,BACKEND,UP,0,1,0,,0,1,0,7,9",
     ];
-    let db = Counters { requests: 6, turned_away: 5, failed: 5, answered: 1, ..Counters::default() };
-    let shop =
-        Counters { requests: 9, turned_away: 7, failed: 7, answered: 2, has_queue: true, handed_over: 0 };
+    let db =
+        BackendCounters { requests: 6, turned_away: 5, failed: 5, answered: 1, ..BackendCounters::default() };
+    let shop = BackendCounters {
+        requests: 9,
+        turned_away: 7,
+        failed: 7,
+        answered: 2,
+        has_queue: true,
+        handed_over: 0,
+    };
     assert_eq!(with_servers(&rows, &[]).counters, [("db".to_owned(), db), ("shop".to_owned(), shop)].into());
 }
 
@@ -177,7 +188,7 @@ fn a_backend_waits_only_for_its_own_servers() {
     let down =
         reader().sees(Instant::now(), "Uptime_sec: 1", &rows, &["shop,DOWN,0,L4CON", "mail,UP,0,INI"]).down;
     assert!(!down.is_total, "mail may work");
-    let Backends { has_server, up, down, missing, .. } = down.backends;
+    let BackendStates { has_server, up, down, missing, .. } = down.backends;
     assert_eq!((has_server, up.len()), (None, 0));
     assert_eq!([down, missing].map(Vec::from_iter), [["shop"], ["typo"]]);
 }
@@ -202,7 +213,7 @@ const FAILED: &str = "DOWN,0,L4CON";
 const PASSED: &str = "UP,0,L4OK";
 const UNRESOLVED: &str = "MAINT (resolution),0,";
 
-impl Reader {
+impl StatsInterpreter {
     /// Returns the state of the backend `shop` in the new process `pid`, given the state of its only server.
     fn sees_shop(&mut self, now: Instant, pid: u32, server: &str) -> &'static str {
         let row = if server.starts_with("UP") {
@@ -276,7 +287,7 @@ fn required_backends_are_sorted_by_their_state() {
         "mail,FRONTEND,PAUSED,0,9,0,0,,,",
         "mail,BACKEND,UP,0,1,0,,0,1,0",
     ];
-    let ProxiesDown { backends, why, .. } = reading("Pid: 1", &rows).down;
+    let ProxyStates { backends, why, .. } = reading("Pid: 1", &rows).down;
     let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
     assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
     assert!(why.starts_with("frontend mail is disabled"), "{why}");
@@ -285,8 +296,8 @@ fn required_backends_are_sorted_by_their_state() {
 #[test]
 fn the_working_ones_of_several_backends_are_proposed() {
     let propose = |rows: &[&str]| {
-        let answer = format!("Pid: 1\n\n# {}\n{}\n\n", Proxy::COLUMNS.join(","), rows.join("\n"));
-        proposal(&stat::parse([answer], OverviewParser::default()).unwrap().proxies)
+        let answer = format!("Pid: 1\n\n# {}\n{}\n\n", ProxyStats::COLUMNS.join(","), rows.join("\n"));
+        proposal(&stat::parse([answer], StatsOverviewParser::default()).unwrap().proxies)
     };
     let (shop, mail) = ("shop,BACKEND,UP,0,1,0,,0,1,0", "mail,BACKEND,UP,0,1,0,,0,1,0");
     assert_eq!(propose(&[shop, "stats,BACKEND,UP,0,1,0,,0,0,0"]), None);
@@ -298,8 +309,8 @@ fn the_working_ones_of_several_backends_are_proposed() {
 
 #[test]
 fn truncated_or_stopping_responses_are_ignored() {
-    let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Proxy::COLUMNS.join(","));
-    let parse = |answer: &str| stat::parse([answer], OverviewParser::default());
+    let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", ProxyStats::COLUMNS.join(","));
+    let parse = |answer: &str| stat::parse([answer], StatsOverviewParser::default());
     assert!(parse(&answer).is_some());
     assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
     assert!(parse(&answer.replace("Stopping: 0", "Stopping: 1")).is_none());
@@ -323,7 +334,7 @@ fn only_a_check_of_the_new_process_is_evidence() {
         (&["shop,UP,0,L4OK,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], false, false),
         (&["shop,DOWN,0,L4CON,one,,0,4", "shop,UP 1/3,1,INI,spare,,0,4"], true, false),
     ] {
-        for mut reader in [reader(), Reader::new([].into(), Meter::default())] {
+        for mut reader in [reader(), StatsInterpreter::new([].into(), TrafficMeter::default())] {
             let backends = reader.sees(Instant::now(), "Uptime_sec: 3", &rows, servers).down.backends;
             let found = (backends.unchecked.contains("shop"), backends.restored.contains_key("shop"));
             assert_eq!(found, (unchecked, restored), "{servers:?}");

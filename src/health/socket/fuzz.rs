@@ -2,12 +2,12 @@
 
 use tokio::time::Instant;
 
-use super::{Answer, understand};
-use crate::Target;
-use crate::proxies::Reader;
-use crate::servers::ServersParser;
-use crate::stat::{self, OverviewParser};
-use crate::traffic::Meter;
+use super::{SocketResponseKind, understand};
+use crate::HttpCheckTarget;
+use crate::proxies::StatsInterpreter;
+use crate::servers::ServerStatsParser;
+use crate::stat::{self, StatsOverviewParser};
+use crate::traffic::TrafficMeter;
 
 /// The maximum number of prefixes that are parsed, to imitate a response that arrives in parts.
 const PREFIXES_MAX: usize = 64;
@@ -15,25 +15,25 @@ const PREFIXES_MAX: usize = 64;
 /// Parses `data` as a response and as a URL. Once a prefix of the response is classified, further bytes must not change
 /// the result.
 pub fn haproxy(data: &[u8]) {
-    let mut known = Answer::Partial;
+    let mut known = SocketResponseKind::Partial;
     for cut in (0..data.len().min(PREFIXES_MAX)).chain([data.len()]) {
         let heard = understand(data.get(..cut).unwrap_or(data));
-        if known != Answer::Partial {
+        if known != SocketResponseKind::Partial {
             assert_eq!(heard, known, "after {cut} bytes");
         }
         known = heard;
     }
-    if let Some(overview) = stat::parse([data], OverviewParser::default()) {
+    if let Some(overview) = stat::parse([data], StatsOverviewParser::default()) {
         let now = Instant::now();
         let text = String::from_utf8_lossy(data);
         let table = text.split_once("\n\n").map(|(_, table)| table);
-        let servers = stat::parse(table, ServersParser::new(now, &overview));
-        let mut reader = Reader::new(["app".to_owned()].into(), Meter::default());
+        let servers = stat::parse(table, ServerStatsParser::new(now, &overview));
+        let mut reader = StatsInterpreter::new(["app".to_owned()].into(), TrafficMeter::default());
         reader.measure(now, &overview, servers.as_ref());
         drop(reader.interpret(now, overview, servers.as_ref()));
     }
     if let Ok(url) = std::str::from_utf8(data) {
-        drop(url.parse::<Target>());
+        drop(url.parse::<HttpCheckTarget>());
     }
 }
 

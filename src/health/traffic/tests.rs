@@ -1,8 +1,8 @@
 //! The growths of the counters are those of HAProxy 2.6 and 3.4 for ten clients.
 
 use super::*;
-use crate::servers::ServersParser;
-use crate::stat::{self, OverviewParser, Server};
+use crate::servers::ServerStatsParser;
+use crate::stat::{self, ServerStats, StatsOverviewParser};
 
 /// Builds a table in which each row has the cells that its text names, as in `pxname=web stot=10`. Numbers are multiplied by
 /// `times`.
@@ -26,25 +26,26 @@ struct Second<'a> {
     server: &'a str,
 }
 
-impl Meter {
+impl TrafficMeter {
     /// Reads the counters after `count` seconds. Returns the frontend's requests, answers and denials so far.
     fn sees(&mut self, start: Instant, pid: u64, count: u64, second: Second<'_>) -> [u64; 3] {
         let frontend = format!("pxname=web svname=FRONTEND status=OPEN mode=http {}", second.frontend);
         let backend = format!("pxname=app svname=BACKEND status=UP act=1 {}", second.backend);
-        let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&frontend, &backend], count));
-        let servers = table(&Server::COLUMNS, &[&format!("pxname=app {}", second.server)], count) + "\n\n";
+        let answer = format!("Pid: 1\n\n{}\n\n", table(&ProxyStats::COLUMNS, &[&frontend, &backend], count));
+        let servers =
+            table(&ServerStats::COLUMNS, &[&format!("pxname=app {}", second.server)], count) + "\n\n";
         let now = start + Duration::from_secs(count);
-        let overview = stat::parse([answer], OverviewParser::default()).unwrap();
-        let servers = stat::parse([servers], ServersParser::new(now, &overview)).unwrap();
+        let overview = stat::parse([answer], StatsOverviewParser::default()).unwrap();
+        let servers = stat::parse([servers], ServerStatsParser::new(now, &overview)).unwrap();
         self.add(now, pid, &overview.proxies, self.wants_servers(now).then_some(&servers));
-        let Traffic { requests, answered, denied, .. } =
+        let FrontendCounters { requests, answered, denied, .. } =
             self.traffic().get("web").copied().unwrap_or_default();
         [requests, answered, denied]
     }
 }
 
 /// The traffic of the tenth second.
-fn steady(mut meter: Meter, second: Second<'_>) -> [u64; 3] {
+fn steady(mut meter: TrafficMeter, second: Second<'_>) -> [u64; 3] {
     let start = Instant::now();
     let totals: Vec<_> = (0..=10).map(|count| meter.sees(start, 1, count, second)).collect();
     std::array::from_fn(|at| totals[10][at] - totals[9][at])
@@ -72,35 +73,39 @@ fn each_fate_of_a_request_is_counted() {
         ("TCP", "mode=tcp stot=10 bout=900", "", [10, 10, 0]),
         ("TCP without a server", "mode=tcp stot=10", "", [10, 0, 0]),
     ] {
-        assert_eq!(steady(Meter::default(), Second { frontend, backend, server: "" }), traffic, "{fate}");
+        assert_eq!(
+            steady(TrafficMeter::default(), Second { frontend, backend, server: "" }),
+            traffic,
+            "{fate}"
+        );
     }
 }
 
 #[test]
 fn an_open_stream_is_answered() {
     let streams = Second { frontend: "req_tot=10", backend: "", server: "hrsp_1xx=4 hrsp_2xx=6" };
-    assert_eq!(steady(Meter::default(), streams), [10, 10, 0]);
+    assert_eq!(steady(TrafficMeter::default(), streams), [10, 10, 0]);
     let of_another_frontend = Second { frontend: "req_tot=10 hrsp_5xx=10", backend: "econ=1", ..streams };
-    assert_eq!(steady(Meter::default(), of_another_frontend), [10, 0, 0]);
+    assert_eq!(steady(TrafficMeter::default(), of_another_frontend), [10, 0, 0]);
 }
 
 #[test]
 fn the_own_health_check_is_no_client() {
     let second = Second { frontend: "req_tot=14 hrsp_2xx=10 intercepted=10 hrsp_5xx=4", ..Second::default() };
-    assert_eq!(steady(Meter::new(Some(Duration::from_millis(100))), second), [4, 0, 0]);
+    assert_eq!(steady(TrafficMeter::new(Some(Duration::from_millis(100))), second), [4, 0, 0]);
 }
 
 #[test]
 fn a_frontend_for_health_checks_takes_them_all() {
-    let (mut meter, start) = (Meter::new(Some(Duration::from_millis(100))), Instant::now());
+    let (mut meter, start) = (TrafficMeter::new(Some(Duration::from_millis(100))), Instant::now());
     let rows = [("health", 10), ("web", 6)].map(|(name, count)| {
         format!(
             "pxname={name} svname=FRONTEND mode=http req_tot={count} hrsp_3xx={count} intercepted={count}"
         )
     });
     let [_, traffic] = [0, 1].map(|second| {
-        let answer = format!("Pid: 1\n\n{}\n\n", table(&Proxy::COLUMNS, &[&rows[0], &rows[1]], second));
-        let overview = stat::parse([answer], OverviewParser::default()).unwrap();
+        let answer = format!("Pid: 1\n\n{}\n\n", table(&ProxyStats::COLUMNS, &[&rows[0], &rows[1]], second));
+        let overview = stat::parse([answer], StatsOverviewParser::default()).unwrap();
         meter.add(start + Duration::from_secs(second), 1, &overview.proxies, None);
         meter.traffic()
     });
@@ -109,7 +114,7 @@ fn a_frontend_for_health_checks_takes_them_all() {
 
 #[test]
 fn a_reload_adds_no_traffic() {
-    let (mut meter, start) = (Meter::default(), Instant::now());
+    let (mut meter, start) = (TrafficMeter::default(), Instant::now());
     let second = Second { frontend: "req_tot=10 hrsp_2xx=10", ..Second::default() };
     let totals =
         [(1, 0), (1, 1), (2, 50), (2, 51)].map(|(pid, count)| meter.sees(start, pid, count, second)[0]);

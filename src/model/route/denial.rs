@@ -10,7 +10,7 @@ pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
 /// The kind of policy that has denied a call. The members exchange its number, so add a new kind at the end.
 #[derive(Clone, Copy)]
-enum Policy {
+enum IamPolicyKind {
     ServiceControl,
     ResourceControl,
     VpcEndpoint,
@@ -21,7 +21,7 @@ enum Policy {
     Identity,
 }
 
-impl Policy {
+impl IamPolicyKind {
     fn of(message: &str) -> Self {
         let phrases = [
             ("service control policy", Self::ServiceControl),
@@ -40,12 +40,12 @@ impl Policy {
 
 /// Identifies the policy that has denied a call, by its kind and the caller's role.
 pub(super) fn policy(message: &str) -> String {
-    format!("{}/{}", Policy::of(message) as u8, Caller::of(message).name.unwrap_or_default())
+    format!("{}/{}", IamPolicyKind::of(message) as u8, IamPrincipal::of(message).name.unwrap_or_default())
 }
 
 /// Returns advice on how to grant the permission for a denied call.
 pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
-    let caller = Caller::of(message);
+    let caller = IamPrincipal::of(message);
     let of_organization = |kind: &str| {
         let account = caller.account.map_or("this account".to_owned(), |id| format!("account {id}"));
         format!(
@@ -53,30 +53,30 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
              {kind} control policies that apply to {account}"
         )
     };
-    match Policy::of(message) {
-        Policy::ServiceControl => of_organization("service"),
-        Policy::ResourceControl => of_organization("resource"),
-        Policy::VpcEndpoint => format!(
+    match IamPolicyKind::of(message) {
+        IamPolicyKind::ServiceControl => of_organization("service"),
+        IamPolicyKind::ResourceControl => of_organization("resource"),
+        IamPolicyKind::VpcEndpoint => format!(
             "allow ec2:{action} in the policy of the VPC endpoint for EC2: aws ec2 describe-vpc-endpoints shows it, \
              aws ec2 modify-vpc-endpoint --policy-document changes it (it replaces the whole policy: keep what it allows \
              now)"
         ),
-        Policy::Boundary => {
+        IamPolicyKind::Boundary => {
             format!("allow ec2:{action} on {resource} in the permissions boundary of {caller} too")
         }
-        Policy::Session => format!(
+        IamPolicyKind::Session => format!(
             "allow ec2:{action} on {resource} in the session policy with which the credentials of {caller} are issued"
         ),
-        Policy::ExplicitDeny => {
+        IamPolicyKind::ExplicitDeny => {
             format!(
                 "take the Deny that matches ec2:{action} out of the policies of {caller}: no Allow outweighs it"
             )
         }
-        Policy::Identity => statement_to_add(action, resource, &caller),
+        IamPolicyKind::Identity => statement_to_add(action, resource, &caller),
     }
 }
 
-fn statement_to_add(action: &str, resource: &str, caller: &Caller<'_>) -> String {
+fn statement_to_add(action: &str, resource: &str, caller: &IamPrincipal<'_>) -> String {
     // A `resource` of `*` means that EC2 gave no reason for the denial. We then know neither the resource nor the
     // caller, and cannot suggest a policy statement. Describe calls are the exception, because a policy must always
     // allow them on `*`.
@@ -126,13 +126,13 @@ pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
 
 /// The IAM principal named in the error message: `User: arn:aws:sts::123456789012:assumed-role/vipd/i-0a is not ...`.
 #[derive(Default)]
-struct Caller<'a> {
+struct IamPrincipal<'a> {
     account: Option<&'a str>,
     kind: &'static str,
     name: Option<&'a str>,
 }
 
-impl<'a> Caller<'a> {
+impl<'a> IamPrincipal<'a> {
     fn of(message: &'a str) -> Self {
         let arn = message.split("User: ").nth(1).and_then(|rest| rest.split_whitespace().next());
         let mut parts = arn.unwrap_or_default().splitn(6, ':').skip(4);
@@ -149,7 +149,7 @@ impl<'a> Caller<'a> {
     }
 }
 
-impl std::fmt::Display for Caller<'_> {
+impl std::fmt::Display for IamPrincipal<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.name, self.account) {
             (Some(name), Some(account)) => write!(f, "the {} {name} in account {account}", self.kind),

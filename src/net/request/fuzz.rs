@@ -4,7 +4,7 @@ use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 
 use super::{local, valid_s};
-use crate::error::{Asked, is_absent};
+use crate::error::{NetlinkOperation, is_absent};
 
 /// Interprets one kernel message in the same way as the code that lists, adds and removes addresses.
 pub fn netlink(data: &[u8]) {
@@ -16,7 +16,9 @@ pub fn netlink(data: &[u8]) {
         NetlinkPayload::Error(refusal) => {
             let error = || rtnetlink::Error::NetlinkError(refusal.clone());
             let _: bool = is_absent(&error());
-            for asked in [Asked::List, Asked::Remove, Asked::FindInterface("lo")] {
+            for asked in
+                [NetlinkOperation::List, NetlinkOperation::Remove, NetlinkOperation::FindInterface("lo")]
+            {
                 drop(asked.failed(error()).to_string());
             }
         }

@@ -19,9 +19,9 @@ use rtnetlink::sys::{AsyncSocket as _, SocketAddr, TokioSocket};
 const NETLINK_ROUTE: i32 = 0;
 
 /// Sends requests on the socket that [`ask`](super::ask) has opened.
-pub struct Handle(ConnectionHandle<RouteNetlinkMessage>);
+pub struct NetlinkHandle(ConnectionHandle<RouteNetlinkMessage>);
 
-impl Handle {
+impl NetlinkHandle {
     pub(super) fn open()
     -> io::Result<(Connection<RouteNetlinkMessage>, Self, NetlinkUnsolicitedStream<RouteNetlinkMessage>)>
     {

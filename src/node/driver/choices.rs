@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use vipd_api::proto;
-use vipd_engine::decide::{Notice, Rationale};
+use vipd_engine::decide::{LogNotice, MoveRationale};
 use vipd_model::{Time, WallMs, cut, truncate};
-use vipd_raft::Heard;
+use vipd_raft::ReceivedReports;
 
 /// How long a choice stays in the report. Several reports leave meanwhile.
-const REPORTED_FOR: Duration = Duration::from_secs(10);
+const CHOICE_RETENTION: Duration = Duration::from_secs(10);
 
 /// These two limits keep the choices to a quarter of a report.
 const CHOICES_MAX: usize = 4;
@@ -17,18 +17,18 @@ const PASSED_OVER_MAX: usize = 700;
 
 /// This member's latest choices, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Choices(VecDeque<(Time, proto::Choice)>);
+pub(super) struct RecentTargetChoices(VecDeque<(Time, proto::Choice)>);
 
-impl Choices {
-    pub(super) fn on_notice(&mut self, now: Time, wall: WallMs, notice: &Notice) {
-        let (Notice::HandingOver { to, why }
-        | Notice::NotClaiming { to: Some(to), why }
-        | Notice::Reassigned { to, why, .. }) = notice
+impl RecentTargetChoices {
+    pub(super) fn on_notice(&mut self, now: Time, wall: WallMs, notice: &LogNotice) {
+        let (LogNotice::HandingOver { to, why }
+        | LogNotice::NotClaiming { to: Some(to), why }
+        | LogNotice::Reassigned { to, why, .. }) = notice
         else {
             return;
         };
         // The history has the reason itself.
-        let Rationale { reason, passed_over } = why;
+        let MoveRationale { reason, passed_over } = why;
         if passed_over.is_empty() {
             return;
         }
@@ -45,13 +45,13 @@ impl Choices {
     }
 
     pub(super) fn recent(&self, now: Time) -> Vec<proto::Choice> {
-        let recent = self.0.iter().filter(|(at, _)| now.since(*at) < REPORTED_FOR);
+        let recent = self.0.iter().filter(|(at, _)| now.since(*at) < CHOICE_RETENTION);
         recent.map(|(_, choice)| choice.clone()).collect()
     }
 }
 
 /// Logs the choices that the reports in `newer` have gained.
-pub(super) fn log_new(known: &Heard, newer: &Heard) {
+pub(super) fn log_new(known: &ReceivedReports, newer: &ReceivedReports) {
     for (member, (_, report)) in newer {
         let logged = known.get(member).map_or_default(|(_, report)| report.choices.as_slice());
         let fresh = report.choices.iter().take(CHOICES_MAX).filter(|choice| !logged.contains(choice));

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
-use super::Driver;
-use crate::rpc::status::Judgement;
-use crate::timeline::{Failure, OUTAGE_MIN, Observation};
+use super::EngineDriver;
+use crate::rpc::status::VerdictDetails;
+use crate::timeline::{OUTAGE_MIN, ServiceFailure, ServiceObservation};
 use vipd_api::verdict::Verdict;
 use vipd_cloud_traits::Cloud;
-use vipd_datapath::Interface;
+use vipd_datapath::VipInterface;
 use vipd_engine::decide::timing::REPORT_INTERVAL;
-use vipd_engine::decide::{Event, Notice, Now, Role};
+use vipd_engine::decide::{Event, LogNotice, RaftRole, StepTime};
 use vipd_model::{Name, Time};
 use vipd_runtime::clock;
 
 /// How often the clients are judged while all is well.
-const CALM_INTERVAL: Duration = Duration::from_secs(1);
+const STEADY_VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval during a move or an outage. News is judged this much later too, so that it does not delay a failover.
-const QUICK_INTERVAL: Duration = Duration::from_millis(200);
+const QUICK_VERDICT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Judging takes at most a twentieth of the time, however many routes and ports there are, so that it cannot starve a move.
-const PAUSE_FACTOR: u32 = 20;
+const VERDICT_PAUSE_FACTOR: u32 = 20;
 
 /// A member that runs has reported within this time.
 const SILENCE_MIN: Duration = REPORT_INTERVAL.saturating_add(Duration::from_millis(500));
@@ -31,27 +31,31 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// An older failure of a member has begun before the routes led there, or another leader has recorded its beginning.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(20);
 
-impl<C: Cloud, N: Interface> Driver<C, N> {
+impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     /// Judges the clients when that is due. A follower leaves it to the leader, unless it has no majority.
     pub(super) fn watch_clients(&mut self) {
         let now = clock::now();
-        if now < self.clients_due.max(self.clients_paused_until) {
+        if now < self.verdict_due.max(self.verdict_paused_until) {
             return;
         }
-        let has_majority = self.view().has_quorum();
-        let is_leader = self.engine.raft().role == Role::Leader;
+        let has_majority = self.status_view().has_quorum();
+        let is_leader = self.engine.raft().role == RaftRole::Leader;
         let judges = is_leader || !has_majority;
-        let judgement = judges.then(|| self.view().judgement());
+        let judgement = judges.then(|| self.status_view().verdict_details());
         self.log_verdict(now, judgement.as_ref().map(|judgement| judgement.verdict));
-        let failure = judgement.and_then(|judgement| self.failure(now, judgement));
+        let failure = judgement.and_then(|judgement| self.service_failure(now, judgement));
         let is_calm = judges && failure.is_none() && self.engine.ledger().is_in_sync();
-        self.clients_due = now + if is_calm { CALM_INTERVAL } else { QUICK_INTERVAL };
-        self.clients_paused_until = now + clock::now().since(now) * PAUSE_FACTOR;
+        self.verdict_due = now + if is_calm { STEADY_VERDICT_INTERVAL } else { QUICK_VERDICT_INTERVAL };
+        self.verdict_paused_until = now + clock::now().since(now) * VERDICT_PAUSE_FACTOR;
         let leader = self.engine.raft().leader_name().cloned();
-        let leader_heard = if is_leader { None } else { self.adapters.consensus.heard() };
+        let leader_heard = if is_leader { None } else { self.adapters.consensus.last_append_at() };
         let leader_silence = leader_heard.map_or_default(|heard| now.since(heard));
-        let observation = Observation { has_majority, leader, leader_silence, failure };
-        self.outages.observe(Now { time: now, wall: clock::wall() }, observation, &self.adapters.timeline);
+        let observation = ServiceObservation { has_majority, leader, leader_silence, failure };
+        self.outages.observe(
+            StepTime { time: now, wall: clock::wall() },
+            observation,
+            &self.adapters.timeline,
+        );
     }
 
     pub(super) fn watch_event(&mut self, now: Time, event: &Event) {
@@ -61,20 +65,20 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             let first_timeout = self.frozen_since.unwrap_or(now.before(health.timeout * health.fall));
             self.frozen_since = checkup.is_frozen.then_some(first_timeout);
         }
-        if matches!(event, Event::Health(_) | Event::Peer(..) | Event::Applied { .. }) {
-            self.clients_due = self.clients_due.min(now + QUICK_INTERVAL);
+        if matches!(event, Event::Health(_) | Event::PeerReported(..) | Event::Applied { .. }) {
+            self.verdict_due = self.verdict_due.min(now + QUICK_VERDICT_INTERVAL);
         }
     }
 
     /// A closed port or a frozen HAProxy gets its verdict together with the move that ends it, so this is the only moment to see it.
-    pub(super) fn watch_notice(&mut self, now: Time, notice: &Notice) {
+    pub(super) fn watch_notice(&mut self, now: Time, notice: &LogNotice) {
         let member = match notice {
-            Notice::HandingOver { .. } => &self.adapters.config.config.member,
-            Notice::Reassigned { from, .. } => from,
+            LogNotice::HandingOver { .. } => &self.adapters.config.config.member,
+            LogNotice::Reassigned { from, .. } => from,
             _ => return,
         };
-        if self.first_sign(now, member).is_some_and(|since| now.since(since) >= OUTAGE_MIN) {
-            self.clients_due = now;
+        if self.first_sign_of_failure(now, member).is_some_and(|since| now.since(since) >= OUTAGE_MIN) {
+            self.verdict_due = now;
         }
     }
 
@@ -83,22 +87,23 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.engine.failing_since().into_iter().chain(self.frozen_since).min()
     }
 
-    fn failure(&self, now: Time, judgement: Judgement) -> Option<Failure> {
-        let Judgement { verdict, outage, failing_members } = judgement;
+    fn service_failure(&self, now: Time, judgement: VerdictDetails) -> Option<ServiceFailure> {
+        let VerdictDetails { verdict, outage, failing_members } = judgement;
         if verdict <= Verdict::Unknown {
             return None;
         }
-        let first_sign = failing_members.iter().filter_map(|member| self.first_sign(now, member)).min();
-        Some(Failure { verdict, problem: outage?, first_sign: first_sign.unwrap_or(now) })
+        let first_sign =
+            failing_members.iter().filter_map(|member| self.first_sign_of_failure(now, member)).min();
+        Some(ServiceFailure { verdict, problem: outage?, first_sign: first_sign.unwrap_or(now) })
     }
 
     /// When `member` began to fail by its own account, or else when it fell silent.
-    fn first_sign(&self, now: Time, member: &Name) -> Option<Time> {
+    fn first_sign_of_failure(&self, now: Time, member: &Name) -> Option<Time> {
         let is_recent = |since: &Time| now.since(*since) < FAILURE_AGE_MAX;
         if *member == self.adapters.config.config.member {
             return self.failing_since().filter(is_recent);
         }
-        let last_heard = match self.heard.get(member) {
+        let last_heard = match self.wire_reports.get(member) {
             Some((at, report)) => match report.failing_for_ms {
                 Some(ms) => return Some(at.before(Duration::from_millis(ms))).filter(is_recent),
                 None if now.since(*at) < SILENCE_MIN => return None,
@@ -107,7 +112,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             None => self.exits.get(member)?.at,
         };
         // A lost leader's last heartbeat is more exact than its last report.
-        let last_heard = last_heard.max(self.adapters.consensus.heard().unwrap_or(last_heard));
+        let last_heard = last_heard.max(self.adapters.consensus.last_append_at().unwrap_or(last_heard));
         (now.since(last_heard) < SILENCE_MAX).then_some(last_heard)
     }
 }

@@ -2,58 +2,62 @@
 
 use std::collections::BTreeMap;
 
-use super::log::fields;
+use super::log::route_fields;
 use vipd_engine::decide::{Engine, Event};
 use vipd_model::Vip;
-use vipd_model::route::{CloudError, Outcome, Swap};
-use vipd_runtime::lasting_fault::LastingFault;
+use vipd_model::route::{CloudError, RouteSwap, SwapOutcome};
+use vipd_runtime::lasting_fault::FaultLogLimiter;
 
 #[derive(Debug, Default)]
-pub(super) struct Failures {
-    reads: LastingFault,
-    zones: LastingFault,
+pub(super) struct CallFailureLog {
+    route_reads: FaultLogLimiter,
+    zone_reads: FaultLogLimiter,
     /// One fault for all routes, because they usually fail together. `vipctl routes` has the error of each.
-    swaps: LastingFault,
-    addresses: BTreeMap<Vip, LastingFault>,
+    swaps: FaultLogLimiter,
+    addresses: BTreeMap<Vip, FaultLogLimiter>,
 }
 
-impl Failures {
+impl CallFailureLog {
     /// Logs the outcome of a call, if `event` has one and it is news.
     pub(super) fn observe(&mut self, event: &Event) {
         match event {
             Event::RoutesRead { result, .. } => {
-                read(&mut self.reads, "the route tables", result.as_ref().err())
+                log_read_result(&mut self.route_reads, "the route tables", result.as_ref().err())
             }
             Event::ZonesRead(result) => {
-                read(&mut self.zones, "the zones of the route tables", result.as_ref().err());
+                log_read_result(&mut self.zone_reads, "the zones of the route tables", result.as_ref().err());
             }
-            Event::Swapped { swap, outcome: Outcome::Refused(error) | Outcome::Unknown(error), .. } => {
-                self.swap_failed(swap, error);
+            Event::Swapped {
+                swap,
+                outcome: SwapOutcome::Refused(error) | SwapOutcome::Unknown(error),
+                ..
+            } => {
+                self.log_swap_failure(swap, error);
             }
-            Event::AddressTried { vip, error } => self.address(*vip, error.as_deref()),
-            Event::AddressTimedOut { vip, error } => self.address(*vip, Some(error)),
+            Event::AddressTried { vip, error } => self.log_address_result(*vip, error.as_deref()),
+            Event::AddressTimedOut { vip, error } => self.log_address_result(*vip, Some(error)),
             _ => {}
         }
     }
 
     /// Logs the end of the failed swaps. It needs no successful swap, because somebody else may correct the routes.
-    pub(super) fn follow_routes(&mut self, engine: &Engine) {
+    pub(super) fn log_swap_recovery(&mut self, engine: &Engine) {
         let still_fails = engine.is_owner() && engine.has_route_errors();
         if !still_fails && self.swaps.ended() {
             tracing::info!("no route waits for a failed call of this member any more");
         }
     }
 
-    fn swap_failed(&mut self, swap: &Swap, error: &CloudError) {
+    fn log_swap_failure(&mut self, swap: &RouteSwap, error: &CloudError) {
         if self.swaps.failed(error.into_str()) {
-            let (table, vip) = fields(&swap.route);
+            let (table, vip) = route_fields(&swap.route);
             let failed =
                 if swap.route.is_elastic() { "Elastic IP not associated" } else { "route not changed" };
             tracing::warn!(table, vip, %error, "{failed}");
         }
     }
 
-    fn address(&mut self, vip: Vip, error: Option<&str>) {
+    fn log_address_result(&mut self, vip: Vip, error: Option<&str>) {
         let fault = self.addresses.entry(vip).or_default();
         match error {
             Some(error) if fault.failed(error) => {
@@ -65,7 +69,7 @@ impl Failures {
     }
 }
 
-fn read(fault: &mut LastingFault, what: &str, error: Option<&CloudError>) {
+fn log_read_result(fault: &mut FaultLogLimiter, what: &str, error: Option<&CloudError>) {
     match error {
         Some(error) if fault.failed(error.into_str()) => tracing::warn!(%error, "{what} could not be read"),
         None if fault.ended() => tracing::info!("{what} can be read again"),

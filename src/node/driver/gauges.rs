@@ -4,272 +4,280 @@ use std::time::Duration;
 
 use strum::VariantArray as _;
 
-use crate::metrics::{Gauge, Sample};
-use crate::rpc::status::View;
-use vipd_api::problem::Kind;
+use crate::metrics::{Gauge, GaugeSample};
+use crate::rpc::status::StatusInputs;
+use vipd_api::problem::ProblemKind;
 use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
 use vipd_api::routes::is_leftover;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::{Engine, PortFinding, Report, Role};
-use vipd_model::{DiskProblem, NoticeKind, Routing};
+use vipd_engine::decide::{Engine, MemberReport, PortFinding, RaftRole};
+use vipd_model::{DiskProblem, HostNoticeKind, RoutingMode};
 use vipd_runtime::clock;
-use vipd_transport::tls::Lifetime;
+use vipd_transport::tls::CertificateLifetime;
 
 /// What the gauges are read from.
-pub(super) struct Snapshot<'a> {
-    pub(super) view: View<'a>,
-    pub(super) report: Report,
+pub(super) struct GaugeInputs<'a> {
+    pub(super) view: StatusInputs<'a>,
+    pub(super) report: MemberReport,
     pub(super) lifelines: usize,
     pub(super) lease_lowest: Duration,
     pub(super) status: Status,
 }
 
-struct Row {
+struct GaugeDefinition {
     name: &'static str,
     help: &'static str,
-    read: Read,
+    read: GaugeReader,
 }
 
-enum Read {
+enum GaugeReader {
     /// The gauge is 0 until the member belongs to a cluster.
-    Always(fn(&Snapshot<'_>) -> f64),
+    Always(fn(&GaugeInputs<'_>) -> f64),
     /// The gauge is absent while its value is unknown, so that no alert fires for a member that is still starting.
-    IfKnown(fn(&Snapshot<'_>) -> Option<f64>),
-    ByLabels(&'static [&'static str], fn(&Snapshot<'_>) -> Vec<Sample>),
+    IfKnown(fn(&GaugeInputs<'_>) -> Option<f64>),
+    ByLabels(&'static [&'static str], fn(&GaugeInputs<'_>) -> Vec<GaugeSample>),
 }
 
-use Read::{Always, ByLabels, IfKnown};
+use GaugeReader::{Always, ByLabels, IfKnown};
 
-const ROWS: &[Row] = &[
-    Row { name: "vipd_term", help: "Raft's term", read: Always(|s| s.engine().raft().term.0 as f64) },
-    Row {
+const GAUGE_DEFINITIONS: &[GaugeDefinition] = &[
+    GaugeDefinition {
+        name: "vipd_term",
+        help: "Raft's term",
+        read: Always(|s| s.engine().raft().term.0 as f64),
+    },
+    GaugeDefinition {
         name: "vipd_is_leader",
         help: "1 on the leader",
-        read: Always(|s| (s.engine().raft().role == Role::Leader).into()),
+        read: Always(|s| (s.engine().raft().role == RaftRole::Leader).into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_is_owner",
         help: "1 on the owner of the VIP",
-        read: Always(|s| s.engine().owns(s.view.now).into()),
+        read: Always(|s| s.engine().is_owner_with_lease(s.view.now).into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_is_server",
         help: "1 on a member to which a route table or an Elastic IP is assigned",
         read: Always(|s| s.engine().is_assignee().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_zonal_routing",
         help: "1 while zonal routing is in force",
-        read: Always(|s| (s.engine().routing() == Routing::Zonal).into()),
+        read: Always(|s| (s.engine().routing() == RoutingMode::Zonal).into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_lifelines",
         help: "Lifelines with an end here: on a follower its own to the leader, on the leader one of each other member",
         read: Always(|s| s.lifelines as f64),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_has_leader",
         help: "1 where a leader is known",
         read: Always(|s| s.view.has_quorum().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_lease_remaining_seconds",
         help: "Until the owner's lease ends; 0 where there is none",
         read: Always(|s| {
             s.engine().open_permit().map_or(0.0, |permit| permit.deadline().since(s.view.now).as_secs_f64())
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_lease_lowest_seconds",
         help: "The least that was left of the owner's lease within the last 15 to 30 s; 0 where there was none",
         read: Always(|s| s.lease_lowest.as_secs_f64()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_healthy",
         help: "0 where HAProxy is known to be unhealthy",
         read: IfKnown(|s| {
             Some((!s.engine().health().is_unhealthy() || s.report.peer.has_socket_moved).into())
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_known",
         help: "0 where it is not known whether HAProxy is healthy, because a check cannot look at it",
-        read: IfKnown(|s| Some((!s.is_blind()).into())),
+        read: IfKnown(|s| Some((!s.is_health_uncertain()).into())),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_busy",
         help: "1 while a limit of HAProxy, such as maxconn, keeps new clients waiting",
         read: Always(|s| s.report.peer.is_full.into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_cfg_loaded",
         help: "0 where a configuration file of HAProxy has changed since its process started, as after a refused reload; absent if \
                vipd cannot tell",
         read: IfKnown(|s| s.view.haproxy_cfg.borrow().as_ref()?.loaded.map(f64::from)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_proxies_down",
         help: "Frontends that accept no connection, and backends without a server that is up",
         read: Always(|s| s.report.peer.proxies_down.unwrap_or(0).into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_backends_failing",
         help: "Backends that are required and down on this member, or that keep turning clients away. At least 1 \
                if all are down, or if a frontend is disabled",
         read: Always(|s| s.engine().failing_proxies() as f64),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_haproxy_frontends_failing",
         help: "Frontends of the service on which most HTTP requests have been getting a 5xx or no response for 15 s",
         read: Always(|s| s.report.requests.failing_frontends.len() as f64),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_declared_parts_lost",
         help: "Declared ports, backends and addresses that this member lacks, although the cluster used to serve them",
         read: Always(|s| s.report.peer.declared.lost().count() as f64),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_service_port_closed",
         help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
         read: Always(|s| s.report.peer.port_finding.is_some_and(PortFinding::is_risk).into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_may_own",
         help: "0 where this member is not allowed to own the VIP; vipctl status says why",
         read: IfKnown(|s| Some(s.engine().ineligible().is_none().into())),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_is_witness",
         help: "1 on a member that votes and is never to own",
         read: Always(|s| s.view.config.is_witness().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_paused",
         help: "1 while operators keep the cluster from moving",
         read: Always(|s| s.engine().ledger().paused.is_some().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_config_refused",
         help: "1 if the last reload was refused, so the previous configuration is in force",
-        read: Always(|s| s.view.refused.is_some().into()),
+        read: Always(|s| s.view.config_error.is_some().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_cannot_restart",
         help: "1 if vipd would not start with the configuration and the TLS files that are on the disk now",
         read: Always(|s| s.view.start_problem.is_some().into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_clients_served",
         help: "1 if every route points to a member that serves all its clients, 0 if one does not; absent if this member cannot know",
         read: IfKnown(|s| Verdict::of(&s.status).are_served().map(f64::from)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_outage_suspected",
         help: "1 if this member cannot know whether clients are served, but a route probably points to a member that does not serve",
         read: Always(|s| s.status.outage_suspected.into()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_problem",
         help: "1 for the key of each problem that makes vipctl status say degraded; absent on a follower, whose vipctl shows the \
                leader's view",
         read: ByLabels(&["key"], |s| {
-            let is_follower = s.engine().raft().role != Role::Leader && s.view.has_quorum();
+            let is_follower = s.engine().raft().role != RaftRole::Leader && s.view.has_quorum();
             if is_follower { Vec::new() } else { problems(&s.status) }
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_learner_for_seconds",
         help: "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
         read: Always(|s| s.status.members.iter().filter_map(|m| m.learner_for_s).max().unwrap_or(0) as f64),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_peer_lag_entries",
         help: "Log entries a member is behind the leader",
         read: ByLabels(&["member"], |s| {
             s.status.members.iter().map(|m| sample([&m.name], m.lag as f64)).collect()
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_disk_sync_seconds",
         help: "How long a sync of the data directory takes: the shortest of the last three",
         read: Always(|s| s.report.disk.sync.as_secs_f64()),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_disk_free_bytes",
         help: "The free space for the data directory",
         read: IfKnown(|s| s.report.disk.free_bytes.map(|bytes| bytes as f64)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_disk_problem",
         help: "1 for the worst problem of the data directory's disk: stalled, full or slow",
         read: ByLabels(&["problem"], disk_problems),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_host_notice",
         help: "1 for AWS's most urgent notice that this host leaves",
         read: ByLabels(&["kind"], host_notices),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_certificate_expiry_seconds",
         help: "Until this member's certificate expires, less than 0 if it has expired; absent without TLS",
         read: IfKnown(|s| Some(seconds_left(s.view.credentials?.lifetime()))),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_certificate_lifetime_seconds",
         help: "How long this member's certificate is valid in all; absent without TLS",
         read: IfKnown(|s| Some(s.view.credentials?.lifetime().seconds() as f64)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_ca_expiry_seconds",
         help: "Until the CA of this member's certificate expires; absent without TLS",
         read: IfKnown(|s| s.view.credentials?.ca_lifetime().map(seconds_left)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_ca_lifetime_seconds",
         help: "How long that CA is valid in all; absent without TLS",
         read: IfKnown(|s| Some(s.view.credentials?.ca_lifetime()?.seconds() as f64)),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_relayed_connections",
         help: "Connections that a former owner still serves, by the owner",
-        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.connections as f64))),
+        read: ByLabels(&["member"], |s| s.relay_samples(|_, relay| Some(relay.connections as f64))),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_relay_remaining_seconds",
         help: "How long until those that are still open are reset; absent with zonal routing, which has no limit",
         read: ByLabels(&["member"], |s| {
-            s.relays(
+            s.relay_samples(
                 |_, relay| if relay.connections == 0 { Some(0.0) } else { Some(relay.ends_in_s? as f64) },
             )
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_traffic_enters",
         help: "1 if clients' packets enter at that member's host, by the owner",
-        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.has_traffic.into()))),
+        read: ByLabels(&["member"], |s| s.relay_samples(|_, relay| Some(relay.has_traffic.into()))),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_traffic_forwarded",
         help: "1 if that member's host forwards the clients' packets that enter there, by the owner",
-        read: ByLabels(&["member"], |s| s.relays(|member, _| Some(forwarding(member).is_some().into()))),
+        read: ByLabels(&["member"], |s| {
+            s.relay_samples(|member, _| Some(forwarding(member).is_some().into()))
+        }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_route_lag_seconds",
         help: "How long packets still entered at that member after EC2 had shown the last move away from it, by the owner",
-        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.route_lag_ms? as f64 / 1000.0))),
+        read: ByLabels(&["member"], |s| {
+            s.relay_samples(|_, relay| Some(relay.route_lag_ms? as f64 / 1000.0))
+        }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_move_resets_connections",
         help: "1 where a planned move to that member would reset the open connections, by the owner",
         read: ByLabels(&["member"], move_resets),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_route_in_sync",
         help: "1 where the route or the Elastic IP points to the member to which it is assigned",
         read: ByLabels(&["vip", "route_table"], routes_in_sync),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_route_tables_absent",
         help: "Listed route tables that do not exist",
         read: Always(|s| {
@@ -277,12 +285,12 @@ const ROWS: &[Row] = &[
             first.flat_map(|vip| &vip.routes).filter(|route| route.is_absent).count() as f64
         }),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_route_server",
         help: "1 for the member to which a route table or an Elastic IP is assigned, by the owner",
         read: ByLabels(&["route_table", "zone", "server"], route_assignees),
     },
-    Row {
+    GaugeDefinition {
         name: "vipd_served_from_other_zone",
         help: "1 if a route table of that zone is assigned to a member in another zone, by the owner",
         read: ByLabels(&["route_table", "zone"], served_from_other_zones),
@@ -291,12 +299,17 @@ const ROWS: &[Row] = &[
 
 /// The gauges of a member that does not belong to a cluster yet.
 pub fn at_start() -> impl Iterator<Item = Gauge> {
-    let rows = ROWS.iter().filter(|row| matches!(row.read, Always(_)));
-    rows.map(|&Row { name, help, .. }| Gauge { name, help, labels: &[], samples: vec![sample([], 0.0)] })
+    let rows = GAUGE_DEFINITIONS.iter().filter(|row| matches!(row.read, Always(_)));
+    rows.map(|&GaugeDefinition { name, help, .. }| Gauge {
+        name,
+        help,
+        labels: &[],
+        samples: vec![sample([], 0.0)],
+    })
 }
 
-impl Row {
-    fn read(&self, snapshot: &Snapshot<'_>) -> Gauge {
+impl GaugeDefinition {
+    fn read(&self, snapshot: &GaugeInputs<'_>) -> Gauge {
         let (labels, samples): (&[&str], _) = match self.read {
             Always(read) => (&[], vec![sample([], read(snapshot))]),
             IfKnown(read) => (&[], Vec::from_iter(read(snapshot).map(|value| sample([], value)))),
@@ -306,23 +319,23 @@ impl Row {
     }
 }
 
-impl Snapshot<'_> {
+impl GaugeInputs<'_> {
     fn engine(&self) -> &Engine {
         self.view.engine
     }
 
-    fn is_blind(&self) -> bool {
-        let Report { peer, haproxy, .. } = &self.report;
+    fn is_health_uncertain(&self) -> bool {
+        let MemberReport { peer, haproxy, .. } = &self.report;
         self.engine().health().is_unknown() || haproxy.blind_check.is_some() || peer.has_socket_moved
     }
 
     pub(super) fn gauges(&self) -> Vec<Gauge> {
-        ROWS.iter().map(|row| row.read(self)).collect()
+        GAUGE_DEFINITIONS.iter().map(|row| row.read(self)).collect()
     }
 
     /// Returns one sample for each member's relay. Only the owner exports these samples, so that summing the metric
     /// across members does not count a relay twice.
-    fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
+    fn relay_samples(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<GaugeSample> {
         if !self.engine().is_owner() {
             return Vec::new();
         }
@@ -340,21 +353,21 @@ impl Snapshot<'_> {
     }
 }
 
-fn sample<const N: usize>(labels: [&str; N], value: f64) -> Sample {
+fn sample<const N: usize>(labels: [&str; N], value: f64) -> GaugeSample {
     (labels.map(str::to_owned).into(), value)
 }
 
-fn seconds_left(lifetime: Lifetime) -> f64 {
+fn seconds_left(lifetime: CertificateLifetime) -> f64 {
     lifetime.seconds_left(clock::wall()) as f64
 }
 
-fn problems(status: &Status) -> Vec<Sample> {
+fn problems(status: &Status) -> Vec<GaugeSample> {
     let has = |kind| status.problem_details.iter().any(|problem| problem.kind() == kind);
-    Kind::errors().map(|kind| sample([kind.into_str()], has(kind).into())).collect()
+    ProblemKind::errors().map(|kind| sample([kind.into_str()], has(kind).into())).collect()
 }
 
-fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
-    let problem = snapshot.report.peer.disk;
+fn disk_problems(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
+    let problem = snapshot.report.peer.disk_problem;
     vec![
         sample(["slow"], matches!(problem, Some(DiskProblem::Slow(_))).into()),
         sample(["full"], matches!(problem, Some(DiskProblem::Full(_))).into()),
@@ -362,12 +375,15 @@ fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     ]
 }
 
-fn host_notices(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn host_notices(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
     let worst = snapshot.report.peer.notice.map(|notice| notice.kind);
-    NoticeKind::VARIANTS.iter().map(|kind| sample([kind.into_str()], (worst == Some(*kind)).into())).collect()
+    HostNoticeKind::VARIANTS
+        .iter()
+        .map(|kind| sample([kind.into_str()], (worst == Some(*kind)).into()))
+        .collect()
 }
 
-fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn move_resets(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
     let Status { members, owner, .. } = &snapshot.status;
     if !has_relay(members, owner.as_deref()) {
         return Vec::new();
@@ -375,18 +391,18 @@ fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
     targets(members).map(|(member, why)| sample([&member.name], (!why.is_empty()).into())).collect()
 }
 
-fn routes_in_sync(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn routes_in_sync(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
     let routes = snapshot.status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
     let routes = routes.filter(|(vip, route)| !is_leftover(vip, route));
     routes.map(|(vip, route)| sample([&vip.address, &route.route_table], route.in_sync.into())).collect()
 }
 
-fn route_assignees(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn route_assignees(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
     let routes = snapshot.assigned_routes();
     routes.map(|(route, assignee)| sample([&route.route_table, route.zone(), assignee], 1.0)).collect()
 }
 
-fn served_from_other_zones(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+fn served_from_other_zones(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
     let routes = snapshot.assigned_routes().filter(|(route, _)| route.zone.is_some());
     routes
         .map(|(route, _)| sample([&route.route_table, route.zone()], route.crosses_zones.is_some().into()))
@@ -400,10 +416,11 @@ mod tests {
     /// `tests/pack/shipped_files.rs` shows that each such series raises an alert.
     #[test]
     fn each_problem_that_degrades_the_cluster_has_a_series() {
-        use vipd_api::problem::Severity;
-        for kind in Kind::VARIANTS {
+        use vipd_api::problem::ProblemSeverity;
+        for kind in ProblemKind::VARIANTS {
             let problem = vipd_api::proto::Problem::new(*kind, "something is wrong");
-            let expected = (problem.severity() == Severity::Error).then(|| sample([&problem.key], 1.0));
+            let expected =
+                (problem.severity() == ProblemSeverity::Error).then(|| sample([&problem.key], 1.0));
             let mut status = Status::default();
             status.add_problem(problem);
             let raised = problems(&status).into_iter().filter(|(_, value)| *value > 0.0);

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::log::first_of;
-use vipd_engine::decide::{Engine, Role, Staying};
+use super::log::first_resource_ids;
+use vipd_engine::decide::{Engine, RaftRole, StayingClients};
 use vipd_model::{Name, Time};
-use vipd_runtime::change_log::{Change, ChangeLog};
+use vipd_runtime::change_log::{ChangeLogLimiter, LoggableChange};
 
 /// What holds clients, by the member that has them. The motive does not count as a change, because it quotes details that
 /// vary while a fault lasts.
 #[derive(Debug, Default)]
-pub(super) struct HeldMoves(BTreeMap<Name, ChangeLog<Vec<String>>>);
+pub(super) struct HeldMoveLog(BTreeMap<Name, ChangeLogLimiter<Vec<String>>>);
 
-impl HeldMoves {
+impl HeldMoveLog {
     pub(super) fn log_changes(&mut self, now: Time, engine: &Engine) {
-        if engine.raft().role != Role::Leader {
+        if engine.raft().role != RaftRole::Leader {
             return self.0.clear();
         }
         // The engine makes no decision without a lease, or while it hands over.
@@ -23,19 +23,19 @@ impl HeldMoves {
         }
         let all = engine.held_moves(now);
         for clients in &all {
-            self.0.entry(clients.on.clone()).or_default();
+            self.0.entry(clients.member.clone()).or_default();
         }
         for (on, log) in &mut self.0 {
-            let held: Vec<&Staying> = all.iter().filter(|clients| clients.on == *on).collect();
+            let held: Vec<&StayingClients> = all.iter().filter(|clients| clients.member == *on).collect();
             let causes = held.iter().map(|clients| clients.why.clone()).collect();
-            let Some(Change { left_out, .. }) = log.observe(now, &causes) else { continue };
+            let Some(LoggableChange { left_out, .. }) = log.observe(now, &causes) else { continue };
             // `log_waiting_move` has a line of its own for a VIP that only waits.
-            if held.is_empty() && engine.waits(now).is_none() {
+            if held.is_empty() && engine.delayed_move(now).is_none() {
                 tracing::info!(%on, left_out, "no move is held any more");
             }
-            for Staying { resources, motive: reason, why: held_by, .. } in held {
+            for StayingClients { resources, motive: reason, why: held_by, .. } in held {
                 let count = (!resources.is_empty()).then_some(resources.len());
-                let first = count.map(|_| tracing::field::debug(first_of(resources)));
+                let first = count.map(|_| tracing::field::debug(first_resource_ids(resources)));
                 tracing::info!(%on, count, first, %reason, held_by, left_out, "a move is held");
             }
         }

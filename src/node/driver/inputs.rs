@@ -5,67 +5,70 @@ use std::collections::BTreeSet;
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use tokio::sync::{mpsc, watch};
 
-use crate::rpc::admin_handler::Query;
-use vipd_config::InForce;
-use vipd_engine::decide::{Event, ProbeView, RelayView, Stop};
-use vipd_model::{Checkup, Vip};
-use vipd_raft::store::Applied;
-use vipd_raft::{Consensus, Heard};
+use crate::rpc::admin_handler::DriverQuery;
+use vipd_config::ActiveConfig;
+use vipd_engine::decide::{Event, PortProbeView, RelayView, StopScope};
+use vipd_model::{HealthSummary, Vip};
+use vipd_raft::store::AppliedLedger;
+use vipd_raft::{Consensus, ReceivedReports};
 
 /// The sources of events.
-pub struct Inputs {
+pub struct DriverInputs {
     pub events: mpsc::Receiver<Event>,
-    pub queries: mpsc::Receiver<Query>,
-    pub health: watch::Receiver<Checkup>,
-    pub present: watch::Receiver<BTreeSet<Vip>>,
+    pub queries: mpsc::Receiver<DriverQuery>,
+    pub health: watch::Receiver<HealthSummary>,
+    pub present_addresses: watch::Receiver<BTreeSet<Vip>>,
     /// Whether `vip.interface` exists.
-    pub interface: watch::Receiver<bool>,
+    pub has_interface: watch::Receiver<bool>,
     /// The relay task's latest observations. The channel is closed if no relay task is running.
     pub relay: watch::Receiver<RelayView>,
     /// The latest results of the service port probes.
-    pub probes: watch::Receiver<ProbeView>,
+    pub probes: watch::Receiver<PortProbeView>,
     /// The configuration after each reload.
-    pub config: watch::Receiver<InForce>,
+    pub config: watch::Receiver<ActiveConfig>,
     /// Set when the process has to exit.
-    pub stop: watch::Receiver<Option<Stop>>,
+    pub stop: watch::Receiver<Option<StopScope>>,
 }
 
 /// The new value of a watched source.
-pub(super) enum Update {
-    Applied(Applied),
-    Present(BTreeSet<Vip>),
+pub(super) enum InputUpdate {
+    Applied(AppliedLedger),
+    Addresses(BTreeSet<Vip>),
     Interface(bool),
-    Config(InForce),
+    Config(ActiveConfig),
     Relay(RelayView),
-    Health(Box<Checkup>),
-    Probes(ProbeView),
-    Stop(Option<Stop>),
-    Heard(Heard),
+    Health(Box<HealthSummary>),
+    Probes(PortProbeView),
+    Stop(Option<StopScope>),
+    Reports(ReceivedReports),
 }
 
-pub(super) type Updates = SelectAll<BoxStream<'static, Update>>;
+pub(super) type InputUpdateStream = SelectAll<BoxStream<'static, InputUpdate>>;
 
-impl Inputs {
+impl DriverInputs {
     /// Merges the watched sources into one stream, in the order in which they change. The stream polls only the sources
     /// that have changed, so the driver does not poll them all again after every heartbeat response. The first items
     /// are the current values of the ledger, the interface and the health.
-    pub(super) fn updates(&self, consensus: &Consensus) -> Updates {
+    pub(super) fn updates(&self, consensus: &Consensus) -> InputUpdateStream {
         stream::select_all([
-            values(consensus.applied(), Update::Applied),
-            changes(self.present.clone(), Update::Present),
-            values(self.interface.clone(), Update::Interface),
-            changes(self.config.clone(), Update::Config),
-            changes(self.relay.clone(), Update::Relay),
-            values(self.health.clone(), |checkup| Update::Health(Box::new(checkup))),
-            changes(self.probes.clone(), Update::Probes),
-            changes(self.stop.clone(), Update::Stop),
-            changes(consensus.reports().heard(), Update::Heard),
+            current_and_changes(consensus.applied(), InputUpdate::Applied),
+            changes(self.present_addresses.clone(), InputUpdate::Addresses),
+            current_and_changes(self.has_interface.clone(), InputUpdate::Interface),
+            changes(self.config.clone(), InputUpdate::Config),
+            changes(self.relay.clone(), InputUpdate::Relay),
+            current_and_changes(self.health.clone(), |checkup| InputUpdate::Health(Box::new(checkup))),
+            changes(self.probes.clone(), InputUpdate::Probes),
+            changes(self.stop.clone(), InputUpdate::Stop),
+            changes(consensus.reports().watch_received(), InputUpdate::Reports),
         ])
     }
 }
 
 /// Returns a stream that yields the current value of `source`, and then each new value.
-fn values<T>(mut source: watch::Receiver<T>, wrap: fn(T) -> Update) -> BoxStream<'static, Update>
+fn current_and_changes<T>(
+    mut source: watch::Receiver<T>,
+    wrap: fn(T) -> InputUpdate,
+) -> BoxStream<'static, InputUpdate>
 where
     T: Clone + Send + Sync + 'static,
 {
@@ -73,7 +76,7 @@ where
     changes(source, wrap)
 }
 
-fn changes<T>(source: watch::Receiver<T>, wrap: fn(T) -> Update) -> BoxStream<'static, Update>
+fn changes<T>(source: watch::Receiver<T>, wrap: fn(T) -> InputUpdate) -> BoxStream<'static, InputUpdate>
 where
     T: Clone + Send + Sync + 'static,
 {

@@ -11,27 +11,27 @@ const WINDOW: Duration = Duration::from_secs(15);
 
 /// The minimum remaining lease time in the current window and in the previous one.
 #[derive(Debug, Default)]
-pub(super) struct LeaseLow {
-    since: Time,
-    least: Option<Duration>,
-    before: Option<Duration>,
+pub(super) struct RemainingLeaseMinimum {
+    window_start: Time,
+    current_minimum: Option<Duration>,
+    previous_minimum: Option<Duration>,
 }
 
-impl LeaseLow {
+impl RemainingLeaseMinimum {
     /// Samples the remaining lease time. `deadline` is when the current permit expires. If it is `None`, there is no
     /// permit and no sample is taken.
-    pub(super) fn note(&mut self, now: Time, deadline: Option<Time>) {
-        if now.since(self.since) >= WINDOW {
-            *self = Self { since: now, least: None, before: self.least };
+    pub(super) fn sample(&mut self, now: Time, deadline: Option<Time>) {
+        if now.since(self.window_start) >= WINDOW {
+            *self = Self { window_start: now, current_minimum: None, previous_minimum: self.current_minimum };
         }
         if let Some(left) = deadline.map(|deadline| deadline.since(now)) {
-            self.least = Some(self.least.map_or(left, |least| least.min(left)));
+            self.current_minimum = Some(self.current_minimum.map_or(left, |least| least.min(left)));
         }
     }
 
     /// The least remaining lease time in the two windows; `None` if there was no lease.
     pub(super) fn lowest(&self) -> Option<Duration> {
-        self.least.into_iter().chain(self.before).min()
+        self.current_minimum.into_iter().chain(self.previous_minimum).min()
     }
 }
 
@@ -45,24 +45,24 @@ mod tests {
 
     #[test]
     fn the_minimum_is_sampled_before_renewal() {
-        let mut lease_low = LeaseLow::default();
-        lease_low.note(ms(20_000), None);
+        let mut lease_low = RemainingLeaseMinimum::default();
+        lease_low.sample(ms(20_000), None);
         assert_eq!(lease_low.lowest(), None);
         for (now, deadline) in [(20_000, 20_200), (20_170, 20_200), (20_171, 20_360)] {
-            lease_low.note(ms(now), Some(ms(deadline)));
+            lease_low.sample(ms(now), Some(ms(deadline)));
         }
         assert_eq!(lease_low.lowest(), Some(Duration::from_millis(30)));
-        lease_low.note(ms(20_400), Some(ms(20_360)));
+        lease_low.sample(ms(20_400), Some(ms(20_360)));
         assert_eq!(lease_low.lowest(), Some(Duration::ZERO), "the lease has expired");
     }
 
     #[test]
     fn a_minimum_lasts_one_to_two_windows() {
-        let mut lease_low = LeaseLow::default();
-        lease_low.note(ms(20_000), Some(ms(20_001)));
+        let mut lease_low = RemainingLeaseMinimum::default();
+        lease_low.sample(ms(20_000), Some(ms(20_001)));
         let mut last = 0;
         for now in (20_100..60_000).step_by(100) {
-            lease_low.note(ms(now), Some(ms(now + 500)));
+            lease_low.sample(ms(now), Some(ms(now + 500)));
             if lease_low.lowest() == Some(Duration::from_millis(1)) {
                 last = now;
             }

@@ -2,34 +2,35 @@
 
 use std::time::Duration;
 
-use super::Driver;
-use super::gauges::Snapshot;
+use super::EngineDriver;
+use super::gauges::GaugeInputs;
 use crate::metrics::Gauge;
-use crate::report::is_news;
-use crate::rpc::http::Readiness;
+use crate::report::has_urgent_change;
+use crate::rpc::http::MemberReadiness;
 use vipd_api::proto;
 use vipd_cloud_traits::Cloud;
-use vipd_datapath::Interface;
+use vipd_datapath::VipInterface;
 use vipd_model::millis;
 use vipd_runtime::clock;
 
-impl<C: Cloud, N: Interface> Driver<C, N> {
+impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&mut self) {
-        let choices = self.choices.recent(clock::now());
+        let choices = self.recent_choices.recent(clock::now());
         let timeline_digest = Some(self.adapters.timeline.digest());
         let failing_for_ms = self.failing_since().map(|since| millis(clock::now().since(since)));
-        let report = proto::Member { choices, timeline_digest, failing_for_ms, ..self.view().me() };
-        self.adapters.consensus.reports().set(report, is_news);
-        let readiness = Readiness {
-            ready: self.view().has_quorum(),
-            owner: self.engine.owns(clock::now()),
-            assignee: self.engine.is_assignee(),
-            not_in_service: self.view().not_in_service(),
+        let report =
+            proto::Member { choices, timeline_digest, failing_for_ms, ..self.status_view().own_report() };
+        self.adapters.consensus.reports().set_own_report(report, has_urgent_change);
+        let readiness = MemberReadiness {
+            is_ready: self.status_view().has_quorum(),
+            is_owner: self.engine.is_owner_with_lease(clock::now()),
+            is_assignee: self.engine.is_assignee(),
+            not_in_service: self.status_view().not_in_service(),
         };
         // An operator's gate waits for this change. An election is no such change, and has no time for a round of reports.
         let is_in_service = readiness.not_in_service.is_none();
-        if readiness.ready && std::mem::replace(&mut self.was_in_service, is_in_service) != is_in_service {
+        if readiness.is_ready && std::mem::replace(&mut self.was_in_service, is_in_service) != is_in_service {
             self.adapters.consensus.reports().send_now();
         }
         self.readiness.send_if_modified(|old| {
@@ -44,25 +45,25 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Logs changed parts, delayed moves, loss of quorum and unresponsive members, at most once a second.
     pub(super) fn log_state(&mut self) {
         let now = clock::now();
-        if now.since(self.state_logged) < Duration::from_secs(1) {
+        if now.since(self.state_logged_at) < Duration::from_secs(1) {
             return;
         }
-        self.state_logged = now;
-        self.parts.log_changes(now, &self.engine);
+        self.state_logged_at = now;
+        self.part_log.log_changes(now, &self.engine);
         self.log_waiting_move(now);
-        self.held_moves.log_changes(now, &self.engine);
-        self.failures.follow_routes(&self.engine);
+        self.held_move_log.log_changes(now, &self.engine);
+        self.failure_log.log_swap_recovery(&self.engine);
         self.measure_move();
         self.log_silence();
     }
 
     pub(super) fn gauges(&self) -> Vec<Gauge> {
-        let snapshot = Snapshot {
-            view: self.view(),
+        let snapshot = GaugeInputs {
+            view: self.status_view(),
             report: self.engine.report(clock::now()),
-            lifelines: self.adapters.consensus.lifelines(),
-            lease_lowest: self.lease_low.lowest().unwrap_or_default(),
-            status: self.view().status(),
+            lifelines: self.adapters.consensus.lifeline_count(),
+            lease_lowest: self.lease_minimum.lowest().unwrap_or_default(),
+            status: self.status_view().status(),
         };
         snapshot.gauges()
     }

@@ -2,36 +2,40 @@
 
 use std::sync::Arc;
 
-use super::Driver;
-use crate::report::Received;
-use crate::rpc::status::LastExit;
+use super::EngineDriver;
+use crate::report::ReceivedReport;
+use crate::rpc::status::LastMemberExit;
 use vipd_cloud_traits::Cloud;
-use vipd_datapath::Interface;
+use vipd_datapath::VipInterface;
 use vipd_engine::decide::timing::REPORT_TIMEOUT;
-use vipd_engine::decide::{Event, Peer};
+use vipd_engine::decide::{Event, PeerReport};
 use vipd_runtime::clock;
 
-impl<C: Cloud, N: Interface> Driver<C, N> {
+impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     /// Returns an event for each member whose report or reachability has changed.
-    pub(super) fn peers(&mut self) -> Vec<Event> {
+    pub(super) fn collect_peer_events(&mut self) -> Vec<Event> {
         let now = clock::now();
         let mut changed = Vec::new();
         // These members have exited or left the cluster. Forget their reports, because another member may join under
         // the same name.
-        for (name, last) in self.last_reports.extract_if(.., |name, _| !self.heard.contains_key(name)) {
+        for (name, last) in self.last_reports.extract_if(.., |name, _| !self.wire_reports.contains_key(name))
+        {
             let certificate_serial = last.wire.certificate_serial.clone();
-            self.exits.insert(name.clone(), LastExit { at: now, certificate_serial });
-            changed.push(Event::Peer(name, Peer { reachable: false, has_exited: true, ..last.report.peer }));
+            self.exits.insert(name.clone(), LastMemberExit { at: now, certificate_serial });
+            changed.push(Event::PeerReported(
+                name,
+                PeerReport { is_reachable: false, has_exited: true, ..last.report.peer },
+            ));
         }
-        for (name, (at, wire)) in &self.heard {
+        for (name, (at, wire)) in &self.wire_reports {
             let reachable = now.since(*at) < REPORT_TIMEOUT;
             let last = self.last_reports.get(name);
-            if last.is_some_and(|last| Arc::ptr_eq(&last.wire, wire) && last.peer.reachable == reachable) {
+            if last.is_some_and(|last| Arc::ptr_eq(&last.wire, wire) && last.peer.is_reachable == reachable) {
                 continue;
             }
-            let report = Received::new(Arc::clone(wire), *at, reachable);
+            let report = ReceivedReport::new(Arc::clone(wire), *at, reachable);
             if last.is_none_or(|last| last.peer != report.peer) {
-                changed.push(Event::Peer(name.clone(), report.peer.clone()));
+                changed.push(Event::PeerReported(name.clone(), report.peer.clone()));
             }
             self.last_reports.insert(name.clone(), report);
         }

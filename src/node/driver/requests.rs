@@ -4,45 +4,54 @@ use std::collections::BTreeMap;
 
 use tokio::sync::oneshot;
 
-use crate::timeline::Timeline;
-use vipd_engine::decide::{Answer, Directive, MemberChange, Refusal, RequestId, Requested};
+use crate::timeline::EventTimeline;
+use vipd_engine::decide::{
+    ControlResponse, MembershipRequest, OperatorOrder, RequestId, RequestRefusal, RequestedAction,
+};
 use vipd_model::WallMs;
 use vipd_runtime::clock;
 
-type Reply = oneshot::Sender<Result<Answer, Refusal>>;
+type OperatorReplySender = oneshot::Sender<Result<ControlResponse, RequestRefusal>>;
 
 #[derive(Default)]
-pub(super) struct Requests {
-    waiting: BTreeMap<RequestId, Waiting>,
+pub(super) struct PendingOperatorRequests {
+    pending: BTreeMap<RequestId, PendingOperatorRequest>,
     next_id: u64,
 }
 
-struct Waiting {
+struct PendingOperatorRequest {
     at: WallMs,
     operator: String,
     command: String,
-    reply: Reply,
+    reply: OperatorReplySender,
 }
 
-impl Requests {
+impl PendingOperatorRequests {
     pub(super) fn add(
         &mut self,
         operator: String,
-        what: &Requested,
+        what: &RequestedAction,
         is_forced: bool,
-        reply: Reply,
+        reply: OperatorReplySender,
     ) -> RequestId {
         let id = RequestId(self.next_id);
         self.next_id += 1;
-        let command = command(what) + if is_forced { " --force" } else { "" };
-        self.waiting.insert(id, Waiting { at: clock::wall(), operator, command, reply });
+        let command = command_line(what) + if is_forced { " --force" } else { "" };
+        self.pending.insert(id, PendingOperatorRequest { at: clock::wall(), operator, command, reply });
         id
     }
 
-    pub(super) fn answer(&mut self, id: RequestId, answer: Result<Answer, Refusal>, timeline: &Timeline) {
-        let Some(Waiting { at, operator, command, reply }) = self.waiting.remove(&id) else { return };
+    pub(super) fn answer(
+        &mut self,
+        id: RequestId,
+        answer: Result<ControlResponse, RequestRefusal>,
+        timeline: &EventTimeline,
+    ) {
+        let Some(PendingOperatorRequest { at, operator, command, reply }) = self.pending.remove(&id) else {
+            return;
+        };
         let is_without_effect = match &answer {
-            Ok(answer) => matches!(answer, Answer::Would { .. }),
+            Ok(answer) => matches!(answer, ControlResponse::TransferPreview { .. }),
             Err(refusal) => refusal.is_precondition(),
         };
         if !is_without_effect {
@@ -53,20 +62,20 @@ impl Requests {
 }
 
 /// The arguments of `vipctl` that make this request.
-fn command(what: &Requested) -> String {
+fn command_line(what: &RequestedAction) -> String {
     match what {
-        Requested::Transfer { to: Some(to), .. } => format!("transfer-leader --to {to}"),
-        Requested::Transfer { to: None, .. } => "transfer-leader".to_owned(),
-        Requested::Order(Directive::Drain(member)) => format!("drain {member}"),
-        Requested::Order(Directive::Undrain(member)) => format!("undrain {member}"),
-        Requested::Order(Directive::Pause) => "pause".to_owned(),
-        Requested::Order(Directive::Resume) => "resume".to_owned(),
-        Requested::Members(MemberChange::Add(member)) => format!("member add {}", member.name),
-        Requested::Members(MemberChange::Promote(member)) => format!("member promote {member}"),
-        Requested::Members(MemberChange::Remove(member)) => format!("member remove {member}"),
-        Requested::Members(MemberChange::Replace { old, new }) => {
+        RequestedAction::Transfer { to: Some(to), .. } => format!("transfer-leader --to {to}"),
+        RequestedAction::Transfer { to: None, .. } => "transfer-leader".to_owned(),
+        RequestedAction::Order(OperatorOrder::Drain(member)) => format!("drain {member}"),
+        RequestedAction::Order(OperatorOrder::Undrain(member)) => format!("undrain {member}"),
+        RequestedAction::Order(OperatorOrder::Pause) => "pause".to_owned(),
+        RequestedAction::Order(OperatorOrder::Resume) => "resume".to_owned(),
+        RequestedAction::Members(MembershipRequest::Add(member)) => format!("member add {}", member.name),
+        RequestedAction::Members(MembershipRequest::Promote(member)) => format!("member promote {member}"),
+        RequestedAction::Members(MembershipRequest::Remove(member)) => format!("member remove {member}"),
+        RequestedAction::Members(MembershipRequest::Replace { old, new }) => {
             format!("member replace {old} {}", new.name)
         }
-        Requested::Rebalance => "rebalance".to_owned(),
+        RequestedAction::Rebalance => "rebalance".to_owned(),
     }
 }

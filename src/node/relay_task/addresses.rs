@@ -13,9 +13,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maps each member to its `host:port` and its most recently resolved address.
 #[derive(Debug, Default)]
-pub(super) struct Addresses(BTreeMap<Name, (String, SocketAddr)>);
+pub(super) struct MemberAddressCache(BTreeMap<Name, (String, SocketAddr)>);
 
-impl Addresses {
+impl MemberAddressCache {
     /// Resolves each member's `host:port` with `lookup`, and returns the members whose addresses are known. A member
     /// keeps its previous address if the lookup still returns that address, or if the lookup fails.
     pub(super) async fn resolve(
@@ -27,7 +27,7 @@ impl Addresses {
         self.0.retain(|name, (host, _)| members.get(name) == Some(host));
         for (name, host) in members {
             let mut found = lookup(host).await;
-            prefer(&mut found, own.is_ipv4());
+            prefer_ip_version(&mut found, own.is_ipv4());
             let known = self.0.get(name).map(|(_, address)| *address).filter(|known| found.contains(known));
             if let Some(address) = known.or_else(|| found.first().copied()) {
                 self.0.insert(name.clone(), (host.clone(), address));
@@ -39,7 +39,7 @@ impl Addresses {
 
 /// Keeps only the addresses of the given IP version, if there are any. Sorts the result, so that the order does not
 /// depend on the name server.
-fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
+fn prefer_ip_version(found: &mut Vec<SocketAddr>, ipv4: bool) {
     if found.iter().any(|address| address.is_ipv4() == ipv4) {
         found.retain(|address| address.is_ipv4() == ipv4);
     }
@@ -50,7 +50,7 @@ fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
 /// has both IPv4 and IPv6 addresses, all members choose IPv4.
 pub async fn resolve_own(host: &str) -> Option<SocketAddr> {
     let mut found = lookup(host).await;
-    prefer(&mut found, true);
+    prefer_ip_version(&mut found, true);
     found.first().copied()
 }
 
@@ -74,7 +74,7 @@ mod tests {
     /// Returns the address that a member at `own` chooses for `b.example` after each of the DNS `answers`.
     async fn chosen_addresses(own: &str, answers: &[&[&str]]) -> Vec<Option<String>> {
         let members = [("b".parse().unwrap(), "b.example:7400".to_owned())].into();
-        let mut known = Addresses::default();
+        let mut known = MemberAddressCache::default();
         let mut taken = Vec::new();
         for answer in answers {
             let peers = known.resolve(&members, own.parse().unwrap(), async |_| addresses(answer)).await;
@@ -120,7 +120,7 @@ mod tests {
     async fn a_moved_member_loses_its_old_address() {
         let members = |host: &str| BTreeMap::from([("b".parse().unwrap(), host.to_owned())]);
         let own = "10.0.0.1:7400".parse().unwrap();
-        let mut known = Addresses::default();
+        let mut known = MemberAddressCache::default();
         assert_eq!(known.resolve(&members("b:1"), own, async |_| addresses(&["10.0.0.3:1"])).await.len(), 1);
         assert!(known.resolve(&members("c:1"), own, async |_| Vec::new()).await.is_empty());
     }

@@ -18,18 +18,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub use self::addresses::resolve_own;
-use self::addresses::{Addresses, lookup};
-pub use self::secret_file::SecretFile;
+use self::addresses::{MemberAddressCache, lookup};
+pub use self::secret_file::TunnelSecretFile;
 use vipd_datapath::relay_datapath::{
-    HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
+    HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, RelayDatapath, RelayError, RelayPeer,
+    RelayProbeResults,
 };
 use vipd_engine::decide::timing::PROBE_INTERVAL;
-use vipd_engine::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
+use vipd_engine::decide::{Gate, Permit, RelayPlan, RelayView, SocketAction, TunnelProbeResult};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Name, Secret, Time};
+use vipd_model::{Name, Time, TunnelSecret};
 use vipd_raft::Consensus;
 use vipd_runtime::clock;
-use vipd_runtime::lasting_fault::LastingFault;
+use vipd_runtime::lasting_fault::FaultLogLimiter;
 use vipd_runtime::{sleep, until};
 
 /// After the plan changes, directions and probes are sent at this interval for `QUICK_PERIOD`. The interval is short
@@ -57,11 +58,11 @@ const RESOLVE_INTERVAL: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The task that runs the relay on this member.
-pub struct Task<R> {
+pub struct RelayTask<R> {
     pub me: Name,
     /// This member's own peer address.
     pub address: SocketAddr,
-    pub secret: Secret,
+    pub secret: TunnelSecret,
     pub consensus: Consensus,
     pub gate: Arc<Gate>,
     pub kernel: R,
@@ -69,16 +70,21 @@ pub struct Task<R> {
     pub view: watch::Sender<RelayView>,
 }
 
-impl<R: Relay> Task<R> {
+impl<R: RelayDatapath> RelayTask<R> {
     /// Runs until the process exits. Directions are sent from a separate loop, so that slow operations cannot delay
     /// them.
     pub async fn run(self) {
-        tokio::join!(self.prepare(), self.direct(), self.probe(), self.tend_sockets());
+        tokio::join!(
+            self.maintain_rules(),
+            self.send_directions(),
+            self.probe(),
+            self.count_or_close_connections()
+        );
     }
 
     /// Applies the plan's directions.
-    async fn direct(&self) {
-        let mut pace = Pace::new(&self.plan);
+    async fn send_directions(&self) {
+        let mut pace = RelayLoopPacer::new(&self.plan);
         loop {
             let plan = pace.plan();
             // Check the permit just before sending, because this process may have been frozen since the plan was made.
@@ -87,10 +93,10 @@ impl<R: Relay> Task<R> {
                 self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
             };
             if let Some(permit) = permit.filter(is_valid) {
-                for (host, directions) in &plan.directed {
+                for (host, directions) in &plan.directed_hosts {
                     self.kernel.direct(host, directions, &permit);
                 }
-                for host in &plan.released {
+                for host in &plan.released_hosts {
                     self.kernel.release(host, &permit);
                 }
             }
@@ -110,7 +116,7 @@ impl<R: Relay> Task<R> {
     /// Probes repeatedly to learn which members are reachable through the tunnel, what state their hosts are in, and
     /// whether client traffic is arriving at this host.
     async fn probe(&self) {
-        let mut pace = Pace::new(&self.plan);
+        let mut pace = RelayLoopPacer::new(&self.plan);
         loop {
             self.probe_once().await;
             if self.view.borrow().expects_first_answer() {
@@ -124,23 +130,23 @@ impl<R: Relay> Task<R> {
     async fn probe_once(&self) {
         let asked = clock::now();
         match self.kernel.probe().await {
-            Ok(probes) => self.view.send_modify(|view| note_probes(view, asked, clock::now(), probes)),
+            Ok(probes) => self.view.send_modify(|view| record_probes(view, asked, clock::now(), probes)),
             Err(error) => tracing::debug!(%error, "the other members could not be probed"),
         }
     }
 
     /// Counts or closes this host's connections.
-    async fn tend_sockets(&self) {
-        let (mut plan, mut fault) = (self.plan.clone(), LastingFault::default());
+    async fn count_or_close_connections(&self) {
+        let (mut plan, mut fault) = (self.plan.clone(), FaultLogLimiter::default());
         let mut took_before = Duration::ZERO;
         loop {
-            let (wanted, began) = (plan.borrow_and_update().sockets, clock::now());
+            let (wanted, began) = (plan.borrow_and_update().socket_action, clock::now());
             let outcome = match wanted {
-                Sockets::Ignore => None,
-                Sockets::Count => Some(self.kernel.count_connections().await),
-                Sockets::Close => {
+                SocketAction::Ignore => None,
+                SocketAction::Count => Some(self.kernel.count_connections().await),
+                SocketAction::Close => {
                     let newest = plan.clone();
-                    let is_wanted = move || newest.borrow().sockets == Sockets::Close;
+                    let is_wanted = move || newest.borrow().socket_action == SocketAction::Close;
                     let closed = self.kernel.close_connections(is_wanted).await;
                     if let Ok(count @ 1..) = closed {
                         self.view.send_modify(|view| view.reset_total += count);
@@ -150,8 +156,8 @@ impl<R: Relay> Task<R> {
             };
             // Close the connections only once. A second pass would abort legitimate connections that were opened after
             // the first.
-            let is_final =
-                wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
+            let is_final = wanted == SocketAction::Ignore
+                || (wanted == SocketAction::Close && matches!(outcome, Some(Ok(_))));
             match &outcome {
                 Some(Err(error)) if fault.failed(&error.to_string()) => {
                     tracing::warn!(%error, "the open connections could not be listed");
@@ -162,7 +168,7 @@ impl<R: Relay> Task<R> {
             match outcome {
                 // Discard the result if the plan has switched to another operation in the meantime. A change of plan
                 // interrupts `close_connections`, so publishing a count of 0 would be wrong.
-                Some(Ok(count)) if plan.borrow().sockets == wanted => {
+                Some(Ok(count)) if plan.borrow().socket_action == wanted => {
                     self.view.send_modify(|view| view.connections = Some((began, count)));
                 }
                 Some(_) | None => {}
@@ -170,13 +176,14 @@ impl<R: Relay> Task<R> {
             let took = clock::now().since(began);
             let pause = (!is_final).then_some(count_pause(took_before, took));
             took_before = took;
-            until(&mut plan, pause, |plan| plan.sockets != wanted).await;
+            until(&mut plan, pause, |plan| plan.socket_action != wanted).await;
         }
     }
 
     /// Sets up the relay at startup, and again whenever the members, their addresses or their secrets change.
-    async fn prepare(&self) {
-        let (mut addresses, mut secrets) = (Addresses::default(), self.consensus.reports().secrets.watch());
+    async fn maintain_rules(&self) {
+        let (mut addresses, mut secrets) =
+            (MemberAddressCache::default(), self.consensus.reports().secrets.watch());
         let (mut resolved, mut resolve_at) = (None, clock::now());
         let mut prepared = None;
         loop {
@@ -195,13 +202,13 @@ impl<R: Relay> Task<R> {
             }
             let found = addresses.resolve(&members, self.address, lookup).await;
             resolve_at = now + if found.len() == members.len() { RESOLVE_INTERVAL } else { RETRY_PAUSE };
-            let peer = |(name, address)| Peer { secret: known.get(&name).copied(), name, address };
-            let peers: BTreeSet<Peer> = found.into_iter().map(peer).collect();
+            let peer = |(name, address)| RelayPeer { secret: known.get(&name).copied(), name, address };
+            let peers: BTreeSet<RelayPeer> = found.into_iter().map(peer).collect();
             resolved = Some((members, known));
             if prepared.as_ref() == Some(&peers) {
                 continue;
             }
-            prepared = self.install(&peers).await.then_some(peers);
+            prepared = self.install_rules(&peers).await.then_some(peers);
             if prepared.is_none() {
                 resolve_at = now + RETRY_PAUSE;
             }
@@ -209,7 +216,7 @@ impl<R: Relay> Task<R> {
     }
 
     /// Installs the kernel rules for `peers`. Returns true on success.
-    async fn install(&self, peers: &BTreeSet<Peer>) -> bool {
+    async fn install_rules(&self, peers: &BTreeSet<RelayPeer>) -> bool {
         let problem = self.kernel.prepare(peers.clone()).await.err().map(|error| error.to_string());
         self.consensus.reports().publish_secret(self.secret);
         if self.view.borrow().problem != problem {
@@ -229,7 +236,7 @@ impl<R: Relay> Task<R> {
 
 /// Removes the relay from the kernel when vipd exits, unless clients may still need it. Checks the kernel as well as
 /// `plan`, because client traffic may have started to arrive since the plan was made.
-pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Result<(), RelayError> {
+pub async fn close_unless_needed(kernel: &impl RelayDatapath, plan: &RelayPlan) -> Result<(), RelayError> {
     if plan.outlasts_vipd || kernel.probe().await.is_ok_and(|probes| probes.traffic_age.is_some()) {
         return Ok(());
     }
@@ -244,46 +251,53 @@ fn count_pause(took_before: Duration, took: Duration) -> Duration {
 
 /// Records the results of one round of probes in `view`. `asked` is the time at which the round began. Members that are
 /// no longer probed are removed from `view`.
-fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
+fn record_probes(view: &mut RelayView, asked: Time, now: Time, probes: RelayProbeResults) {
     let mut probed = BTreeMap::new();
     for (name, answer) in probes.answers {
-        let before = view.probed.get(&name).copied();
-        probed
-            .insert(name, Probed::after(before, asked, answer.map(|(age, state)| (now.before(age), state))));
+        let before = view.tunnel_probes.get(&name).copied();
+        probed.insert(
+            name,
+            TunnelProbeResult::after_probe(
+                before,
+                asked,
+                answer.map(|(age, state)| (now.before(age), state)),
+            ),
+        );
     }
-    view.probed = probed;
+    view.tunnel_probes = probed;
     view.is_stalled = probes.is_stalled;
     view.has_traffic = probes.traffic_age.is_some();
-    view.entered = probes.traffic_age.map(|age| now.before(age)).or(view.entered);
+    view.last_packet_at = probes.traffic_age.map(|age| now.before(age)).or(view.last_packet_at);
 }
 
 /// Paces a loop. When the plan changes, the loop runs immediately, then every `QUICK_INTERVAL` for `QUICK_PERIOD`, and
 /// then at its normal interval.
-struct Pace {
+struct RelayLoopPacer {
     plans: watch::Receiver<RelayPlan>,
     plan: RelayPlan,
-    changed: Time,
+    changed_at: Time,
 }
 
-impl Pace {
+impl RelayLoopPacer {
     fn new(plans: &watch::Receiver<RelayPlan>) -> Self {
-        Self { plans: plans.clone(), plan: plans.borrow().clone(), changed: clock::now() }
+        Self { plans: plans.clone(), plan: plans.borrow().clone(), changed_at: clock::now() }
     }
 
     /// The newest plan.
     fn plan(&mut self) -> RelayPlan {
         if self.plan != *self.plans.borrow() {
-            (self.plan, self.changed) = (self.plans.borrow().clone(), clock::now());
+            (self.plan, self.changed_at) = (self.plans.borrow().clone(), clock::now());
         }
         self.plan.clone()
     }
 
     fn quicken(&mut self) {
-        self.changed = clock::now();
+        self.changed_at = clock::now();
     }
 
     async fn next_round(&mut self, interval: Duration) {
-        let pause = if clock::now().since(self.changed) < QUICK_PERIOD { QUICK_INTERVAL } else { interval };
+        let pause =
+            if clock::now().since(self.changed_at) < QUICK_PERIOD { QUICK_INTERVAL } else { interval };
         until(&mut self.plans, Some(pause), |plan| *plan != self.plan).await;
         self.plan();
     }

@@ -11,36 +11,36 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 
 use vipd_config::file::replace;
-use vipd_model::{Name, Secret};
+use vipd_model::{Name, TunnelSecret};
 
 const FILE: &str = "tunnel-secrets";
 
-pub struct SecretFile {
+pub struct TunnelSecretFile {
     directory: PathBuf,
     me: Name,
-    pub own: Secret,
-    pub others: BTreeMap<Name, Secret>,
+    pub own: TunnelSecret,
+    pub others: BTreeMap<Name, TunnelSecret>,
 }
 
-impl SecretFile {
+impl TunnelSecretFile {
     /// Reads the file. If this member has no secret in it, generates one.
     pub fn open(directory: &Path, me: &Name) -> io::Result<Self> {
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
         let entry = |line: &str| {
             let (member, secret) = line.split_once(' ')?;
-            Some((member.parse().ok()?, Secret::from_hex(secret)?))
+            Some((member.parse().ok()?, TunnelSecret::from_hex(secret)?))
         };
-        let mut others: BTreeMap<Name, Secret> = text.lines().filter_map(entry).collect();
+        let mut others: BTreeMap<Name, TunnelSecret> = text.lines().filter_map(entry).collect();
         let mut drawn = [0; 16];
         getrandom::fill(&mut drawn).map_err(io::Error::other)?;
-        let own = others.remove(me).unwrap_or(Secret::new(drawn));
+        let own = others.remove(me).unwrap_or(TunnelSecret::new(drawn));
         Ok(Self { directory: directory.to_owned(), me: me.clone(), own, others })
     }
 
     /// Writes the file now, and whenever the other members' secrets change.
-    pub async fn keep(self, mut others: watch::Receiver<BTreeMap<Name, Secret>>) {
+    pub async fn keep_saved(self, mut others: watch::Receiver<BTreeMap<Name, TunnelSecret>>) {
         loop {
-            let line = |(member, secret): (&Name, &Secret)| format!("{member} {}\n", secret.to_hex());
+            let line = |(member, secret): (&Name, &TunnelSecret)| format!("{member} {}\n", secret.to_hex());
             let text: String =
                 others.borrow_and_update().iter().chain([(&self.me, &self.own)]).map(line).collect();
             let path = self.directory.join(FILE);
@@ -66,12 +66,12 @@ mod tests {
         let (directory, me) = (tempfile::tempdir().unwrap(), "a".parse().unwrap());
         let (directory, path) = (directory.path(), directory.path().join(FILE));
         std::fs::write(&path, "a 12\n\0\0\n").unwrap();
-        let first = SecretFile::open(directory, &me).unwrap();
-        assert_ne!(first.own, SecretFile::open(directory, &me).unwrap().own);
-        let (own, others) = (first.own, BTreeMap::from([("b".parse().unwrap(), Secret::new([7; 16]))]));
+        let first = TunnelSecretFile::open(directory, &me).unwrap();
+        assert_ne!(first.own, TunnelSecretFile::open(directory, &me).unwrap().own);
+        let (own, others) = (first.own, BTreeMap::from([("b".parse().unwrap(), TunnelSecret::new([7; 16]))]));
         let changes = watch::channel(others.clone()).1;
-        first.keep(changes).await;
-        let second = SecretFile::open(directory, &me).unwrap();
+        first.keep_saved(changes).await;
+        let second = TunnelSecretFile::open(directory, &me).unwrap();
         assert_eq!((second.own, second.others), (own, others));
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }

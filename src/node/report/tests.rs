@@ -11,8 +11,11 @@ use strum::VariantArray as _;
 
 use super::*;
 use vipd_engine::decide::PortFinding;
-use vipd_model::route::Explanation;
-use vipd_model::{DeclaredPart, Disk, HostNotice, Lack, NoticeKind, Part, PartState, Routing, WallMs};
+use vipd_model::route::ErrorExplanation;
+use vipd_model::{
+    DeclaredServicePart, DiskMeasurements, HostNotice, HostNoticeKind, PartFault, RoutingMode, ServicePart,
+    ServicePartState, WallMs,
+};
 
 const NOW: Time = Time::from_millis(1_000_000);
 
@@ -27,19 +30,19 @@ fn a_report_survives_the_wire() {
 
 #[test]
 fn an_empty_message_claims_nothing() {
-    let Report { peer, .. } = read(&proto::Member::default(), Time::default(), false);
-    assert_eq!(peer, Peer { health: Health::Unknown(String::new()), ..Peer::default() });
+    let MemberReport { peer, .. } = read(&proto::Member::default(), Time::default(), false);
+    assert_eq!(peer, PeerReport { health: Health::Unknown(String::new()), ..PeerReport::default() });
 }
 
 #[test]
 fn long_lists_of_proxies_are_cut() {
     let names: Vec<String> = (0..1000).map(|i| format!("{i:0500}")).collect();
-    let requests = Requests {
-        turning_away: names.clone(),
-        broken: names.clone(),
-        failing_in_a_row: names.clone(),
-        failing_frontends: names.into_iter().map(|name| (name, Tally::default())).collect(),
-        ..Requests::default()
+    let requests = RequestFailureReport {
+        rejecting_backends: names.clone(),
+        broken_backends: names.clone(),
+        backends_failing_in_a_row: names.clone(),
+        failing_frontends: names.into_iter().map(|name| (name, RequestTally::default())).collect(),
+        ..RequestFailureReport::default()
     };
     assert!(write_requests(&requests).encoded_len() < vipd_raft::REPORT_MAX_BYTES / 3);
 }
@@ -64,7 +67,7 @@ impl Dice {
     }
 
     fn few<T, C: FromIterator<T>>(&mut self, mut make: impl FnMut(&mut Self) -> T) -> C {
-        (0..self.0.random_range(0..=FRONTENDS_NAMED)).map(|_| make(self)).collect()
+        (0..self.0.random_range(0..=REPORTED_FRONTENDS_MAX)).map(|_| make(self)).collect()
     }
 
     /// Parses `pattern`, with a number in the place of its `#`.
@@ -88,18 +91,18 @@ impl Dice {
         NOW.before(self.span())
     }
 
-    fn explanation(&mut self) -> Explanation {
-        Explanation { cause: self.text(), reason: self.text(), remedy: self.text() }
+    fn explanation(&mut self) -> ErrorExplanation {
+        ErrorExplanation { cause: self.text(), reason: self.text(), remedy: self.text() }
     }
 }
 
-fn random_report(dice: &mut Dice) -> Report {
+fn random_report(dice: &mut Dice) -> MemberReport {
     let proxies_down = dice.maybe(|dice| dice.number().into());
     let reads_backends = proxies_down.is_some();
     let backends = |dice: &mut Dice| if reads_backends { dice.few(Dice::text) } else { BTreeSet::new() };
-    let haproxy = Haproxy {
-        is_blamed: dice.flag(),
-        busy: dice.maybe(Dice::text),
+    let haproxy = HaproxyReport {
+        has_failing_check: dice.flag(),
+        reached_limit: dice.maybe(Dice::text),
         blind_check: dice.maybe(Dice::text),
         why_down: dice.maybe(Dice::text),
         two_processes: dice.maybe(|dice| [dice.number().into(), dice.number().into()]),
@@ -110,25 +113,28 @@ fn random_report(dice: &mut Dice) -> Report {
         has_unchecked_backend: reads_backends && dice.flag(),
     };
     let requests = random_requests(dice);
-    let aws = Aws {
+    let aws = AwsReport {
         interface_problem: dice.maybe(Dice::explanation),
-        cut_off: dice.maybe(Dice::explanation),
+        ec2_problem: dice.maybe(Dice::explanation),
         failure: dice.maybe(Dice::explanation),
         denials: dice.few(|dice| (dice.like("rtb-0d#"), (dice.explanation(), dice.past()))),
         elastic_ips: dice.few(|dice| dice.like("eipalloc-#")),
         gets_elastic_ip_clients: dice.flag(),
     };
     let forwarding = dice.maybe(random_forwarding);
-    let disk =
-        Disk { sync: dice.span(), pending: dice.span(), free_bytes: dice.maybe(|dice| dice.number().into()) };
+    let disk = DiskMeasurements {
+        sync: dice.span(),
+        pending: dice.span(),
+        free_bytes: dice.maybe(|dice| dice.number().into()),
+    };
     let has_vip = dice.flag();
     let why = dice.text();
-    let peer = Peer {
+    let peer = PeerReport {
         // The receiver sets these four.
-        reachable: true,
+        is_reachable: true,
         has_exited: false,
-        heard: NOW,
-        too_old: None,
+        received_at: NOW,
+        too_old_release: None,
         health: dice.pick(&[
             Health::Healthy,
             Health::Unhealthy(why.clone()),
@@ -136,7 +142,7 @@ fn random_report(dice: &mut Dice) -> Report {
             Health::Absent(why),
         ]),
         applied: dice.number().into(),
-        quarantined: dice.flag(),
+        is_quarantined: dice.flag(),
         ineligible: aws.interface_problem.as_ref().map(ToString::to_string).or(dice.maybe(Dice::text)),
         eni: dice.maybe(|dice| dice.like("eni-#")),
         has_addresses: has_vip || dice.flag(),
@@ -144,29 +150,36 @@ fn random_report(dice: &mut Dice) -> Report {
         proxies_down,
         has_unknown_backends: reads_backends && dice.flag(),
         on_backups: backends(dice),
-        others_down: backends(dice),
+        other_backends_down: backends(dice),
         are_all_proxies_down: dice.flag(),
         has_server: if reads_backends { dice.maybe(Dice::flag) } else { None },
         declared: dice.few(random_part),
-        is_full: haproxy.busy.is_some(),
+        is_full: haproxy.reached_limit.is_some(),
         fails_clients: requests.failing_backends > 0,
         has_socket_moved: dice.flag(),
-        refused: dice.few(|dice| dice.like("192.168.77.#/32")),
-        reached: dice.maybe(Dice::past),
-        cut_off: aws.cut_off.as_ref().map(ToString::to_string),
+        refused_vips: dice.few(|dice| dice.like("192.168.77.#/32")),
+        ec2_reached_at: dice.maybe(Dice::past),
+        ec2_problem: aws.ec2_problem.as_ref().map(ToString::to_string),
         wrong_routes: dice.few(random_wrong_route),
-        denied: aws.denials.iter().map(|(resource, (why, _))| (resource.clone(), why.to_string())).collect(),
-        allowed: dice.few(|dice| (dice.like("rtb-0a#"), dice.past())),
-        says: Some((Incarnation(dice.0.random()), random_member(dice))),
+        denied_resources: aws
+            .denials
+            .iter()
+            .map(|(resource, (why, _))| (resource.clone(), why.to_string()))
+            .collect(),
+        allowed_resources: dice.few(|dice| (dice.like("rtb-0a#"), dice.past())),
+        self_description: Some((Incarnation(dice.0.random()), random_member(dice))),
         relay: forwarding.as_ref().map(|forwarding| RelayReport {
             problem: dice.maybe(Dice::text),
-            open: forwarding.status.remaining.map_or(0, |(connections, _)| connections),
+            open_connections: forwarding
+                .status
+                .remaining_connections
+                .map_or(0, |(connections, _)| connections),
             unreached: dice.few(Dice::name),
             is_idle: dice.flag(),
         }),
-        disk: disk.problem(),
+        disk_problem: disk.problem(),
         healthy_peers: dice.few(Dice::name),
-        routing: dice.pick(&[None, Some(Routing::Single), Some(Routing::Zonal)]),
+        routing: dice.pick(&[None, Some(RoutingMode::Single), Some(RoutingMode::Zonal)]),
         zone_id: dice.maybe(Dice::text),
         private_ips: aws.elastic_ips.iter().map(|ip| (ip.clone(), dice.like("10.0.1.#"))).collect(),
         is_restarting: dice.flag(),
@@ -179,21 +192,21 @@ fn random_report(dice: &mut Dice) -> Report {
         port_finding: dice.pick(&[None, Some(PortFinding::Unreachable), Some(PortFinding::BackingOff)]),
         notice: dice.maybe(random_notice),
     };
-    Report { peer, haproxy, requests, aws, forwarding: forwarding.unwrap_or_default(), disk, has_vip }
+    MemberReport { peer, haproxy, requests, aws, forwarding: forwarding.unwrap_or_default(), disk, has_vip }
 }
 
-fn random_requests(dice: &mut Dice) -> Requests {
-    Requests {
+fn random_requests(dice: &mut Dice) -> RequestFailureReport {
+    RequestFailureReport {
         stays_full: dice.flag(),
         delay: dice.maybe(Dice::text),
         serves_nobody: dice.flag(),
         idle_without_servers: dice.flag(),
         failing_backends: dice.pick(&[0, 1, 70]),
-        turning_away: dice.few(Dice::text),
-        broken: dice.few(Dice::text),
-        failing_in_a_row: dice.few(Dice::text),
+        rejecting_backends: dice.few(Dice::text),
+        broken_backends: dice.few(Dice::text),
+        backends_failing_in_a_row: dice.few(Dice::text),
         failing_frontends: dice
-            .few(|dice| (dice.text(), Tally { asked: 1000, answered: dice.number().into() })),
+            .few(|dice| (dice.text(), RequestTally { total: 1000, answered: dice.number().into() })),
         fails_kept_connections: dice.flag(),
         broken_by_reload: dice.maybe(Dice::text),
         reload_untested: dice.flag(),
@@ -202,19 +215,19 @@ fn random_requests(dice: &mut Dice) -> Requests {
     }
 }
 
-fn random_forwarding(dice: &mut Dice) -> Forwarding {
+fn random_forwarding(dice: &mut Dice) -> ForwardingReport {
     let until = dice.maybe(|dice| NOW + Duration::from_secs(dice.number().into()));
     let status = RelayStatus {
-        remaining: dice.maybe(|dice| (dice.number().into(), until)),
+        remaining_connections: dice.maybe(|dice| (dice.number().into(), until)),
         has_traffic: dice.flag(),
         forwards_to: dice.maybe(Dice::name),
         is_stalled: dice.flag(),
     };
-    Forwarding { status, has_counted: dice.flag(), route_lag: dice.maybe(Dice::span) }
+    ForwardingReport { status, has_counted_connections: dice.flag(), route_lag: dice.maybe(Dice::span) }
 }
 
-fn random_member(dice: &mut Dice) -> Member {
-    Member {
+fn random_member(dice: &mut Dice) -> MemberDescription {
+    MemberDescription {
         name: dice.name(),
         peer: dice.text(),
         admin: dice.maybe(Dice::text),
@@ -224,15 +237,20 @@ fn random_member(dice: &mut Dice) -> Member {
     }
 }
 
-fn random_part(dice: &mut Dice) -> DeclaredPart {
+fn random_part(dice: &mut Dice) -> DeclaredServicePart {
     let parts = [
-        Part::Port(dice.number()),
-        Part::Backend(dice.text()),
-        Part::Vip(dice.like("192.168.77.#/32")),
-        Part::ElasticIps,
+        ServicePart::Port(dice.number()),
+        ServicePart::Backend(dice.text()),
+        ServicePart::Vip(dice.like("192.168.77.#/32")),
+        ServicePart::ElasticIps,
     ];
-    let states = [PartState::Unknown, PartState::Served, PartState::HostOnly, PartState::Lacking(Lack::Down)];
-    DeclaredPart {
+    let states = [
+        ServicePartState::Unknown,
+        ServicePartState::Served,
+        ServicePartState::HostOnly,
+        ServicePartState::Lacking(PartFault::Down),
+    ];
+    DeclaredServicePart {
         part: dice.pick(&parts),
         state: dice.pick(&states),
         is_expected: dice.flag(),
@@ -246,13 +264,13 @@ fn random_wrong_route(dice: &mut Dice) -> (RouteKey, Option<EniId>) {
     (dice.pick(&[overlay, elastic]), dice.maybe(|dice| dice.like("eni-#")))
 }
 
-fn random_contact(dice: &mut Dice) -> Contact {
-    Contact {
-        is_awaited: dice.flag(),
+fn random_contact(dice: &mut Dice) -> PeerContact {
+    PeerContact {
+        is_restart_awaited: dice.flag(),
         is_missed: dice.flag(),
         serves: dice.maybe(Dice::flag),
         has_failed: dice.flag(),
-        ports: Ports {
+        ports: ProbedPorts {
             open: dice.few(Dice::number),
             closed: dice.few(Dice::number),
             unanswered: dice.few(Dice::number),
@@ -263,7 +281,7 @@ fn random_contact(dice: &mut Dice) -> Contact {
 
 fn random_notice(dice: &mut Dice) -> HostNotice {
     HostNotice {
-        kind: dice.pick(NoticeKind::VARIANTS),
+        kind: dice.pick(HostNoticeKind::VARIANTS),
         time: dice.maybe(|dice| WallMs(dice.number().into())),
         is_near: dice.flag(),
         is_beginning: dice.flag(),

@@ -6,7 +6,7 @@ use super::admin_handler::AdminHandler;
 use vipd_api::proto;
 use vipd_api::proto::admin_server::{Admin, AdminServer};
 use vipd_api::words::LOGIN_KEY;
-use vipd_transport::tls::Principal;
+use vipd_transport::tls::CallerPrincipal;
 
 /// The maximum size of an operator's request. It can be small, because requests contain only names and numbers.
 const REQUEST_MAX: usize = 64 * 1024;
@@ -24,7 +24,7 @@ impl AdminService {
     /// layer.
     fn handler<T>(&self, request: &Request<T>) -> AdminHandler {
         let login = request.metadata().get(LOGIN_KEY).and_then(|login| login.to_str().ok());
-        self.0.asked_by(request.extensions().get::<Principal>(), login)
+        self.0.on_behalf_of(request.extensions().get::<CallerPrincipal>(), login)
     }
 }
 
@@ -71,7 +71,7 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::DiagnoseRequest>,
     ) -> Result<Response<proto::Diagnosis>, Status> {
-        Ok(Response::new(self.handler(&request).doctor().await?))
+        Ok(Response::new(self.handler(&request).diagnose().await?))
     }
 
     async fn find_connection(

@@ -9,26 +9,27 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
-use super::recent::Recent;
+use super::recent::ResponseCache;
 use crate::metrics::Gauge;
 use vipd_api::backups;
 use vipd_api::proto;
 use vipd_api::routes;
-use vipd_api::words::FailureKind;
+use vipd_api::words::AdminFailureKind;
 use vipd_api::words::REASSIGNMENT;
 use vipd_config::reachable_address;
 use vipd_engine::decide::{
-    Answer, Directive, MemberChange, Refusal, Requested, RequestedBy, TransferMode, WhilePaused,
+    ControlResponse, MembershipRequest, MoveInitiator, OperatorOrder, PausePolicy, RequestRefusal,
+    RequestedAction, TransferMode,
 };
-use vipd_engine::ledger::Reason;
-use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, cut, truncate};
-use vipd_raft::{self as raft, Consensus, Unanswered, Who};
+use vipd_engine::ledger::SwitchoverReason;
+use vipd_model::{Epoch, MemberDescription, Name, USUAL_PRIORITY, cut, truncate};
+use vipd_raft::{self as raft, Consensus, DelegationError, OperatorIdentity};
 use vipd_runtime as runtime;
-use vipd_runtime::log_limit::Refusals;
-use vipd_transport::tls::{Credentials, Principal};
+use vipd_runtime::log_limit::RequestLogLimiter;
+use vipd_transport::tls::{CallerPrincipal, TlsCredentials};
 
 /// Requests to the driver.
-pub enum Query {
+pub enum DriverQuery {
     Status(oneshot::Sender<proto::Status>),
     Gauges(oneshot::Sender<Vec<Gauge>>),
     History(usize, oneshot::Sender<proto::History>),
@@ -36,20 +37,20 @@ pub enum Query {
     Timeline(proto::Timeline, oneshot::Sender<proto::Timeline>),
     Request {
         operator: String,
-        what: Requested,
-        while_paused: WhilePaused,
+        what: RequestedAction,
+        while_paused: PausePolicy,
         is_forced: bool,
         wait: Duration,
-        reply: oneshot::Sender<Result<Answer, Refusal>>,
+        reply: oneshot::Sender<Result<ControlResponse, RequestRefusal>>,
     },
 }
 
 /// An operator's request that failed.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Failure(pub proto::Failure);
+pub struct AdminFailure(pub proto::Failure);
 
-impl Failure {
-    fn new(kind: FailureKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
+impl AdminFailure {
+    fn new(kind: AdminFailureKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
         Self(proto::Failure { kind: kind.into(), cause: cause.into(), next: next.into() })
     }
 
@@ -57,10 +58,10 @@ impl Failure {
     fn starting(waits: Option<String>) -> Self {
         let Some(waits) = waits.filter(|waits| !waits.is_empty()) else {
             let cause = "vipd is still starting, so this member belongs to no running cluster yet";
-            return Self::new(FailureKind::NoQuorum, cause, "try again in a few seconds");
+            return Self::new(AdminFailureKind::NoQuorum, cause, "try again in a few seconds");
         };
         Self::new(
-            FailureKind::NoQuorum,
+            AdminFailureKind::NoQuorum,
             format!("this member belongs to no running cluster yet: {waits}"),
             "run vipctl doctor on this host, which examines this member and says what to do",
         )
@@ -68,17 +69,17 @@ impl Failure {
 
     fn unsupported(what: &str) -> Self {
         let next = "compare vipctl --version with the version that vipctl status shows";
-        Self::new(FailureKind::Usage, format!("this vipd does not know that {what}"), next)
+        Self::new(AdminFailureKind::Usage, format!("this vipd does not know that {what}"), next)
     }
 
     fn stopping() -> Self {
-        Self::new(FailureKind::Failed, "this member is stopping", "ask another member")
+        Self::new(AdminFailureKind::Failed, "this member is stopping", "ask another member")
     }
 
     /// The failure returned if the leader did not respond to a delegated change, so that the outcome is unknown.
-    fn unknown(leader: &str) -> Self {
+    fn unknown_outcome(leader: &str) -> Self {
         Self::new(
-            FailureKind::Failed,
+            AdminFailureKind::Failed,
             format!("{leader}, the owner, did not answer in time, so the outcome is unknown"),
             "see vipctl history -n 1 and vipctl status before you ask again",
         )
@@ -86,31 +87,31 @@ impl Failure {
 
     fn no_leader() -> Self {
         Self::new(
-            FailureKind::NoQuorum,
+            AdminFailureKind::NoQuorum,
             "no owner answers",
             "see which members run (vipctl status) and whether they reach each other; a majority is needed",
         )
     }
 }
 
-impl From<&Refusal> for Failure {
-    fn from(refusal: &Refusal) -> Self {
+impl From<&RequestRefusal> for AdminFailure {
+    fn from(refusal: &RequestRefusal) -> Self {
         let kind = match refusal {
-            Refusal::NoQuorum => FailureKind::NoQuorum,
-            other if other.is_precondition() => FailureKind::Refused,
-            _ => FailureKind::Failed,
+            RequestRefusal::NoQuorum => AdminFailureKind::NoQuorum,
+            other if other.is_precondition() => AdminFailureKind::Refused,
+            _ => AdminFailureKind::Failed,
         };
-        Self::new(kind, refusal.to_string(), refusal.next())
+        Self::new(kind, refusal.to_string(), refusal.remedy())
     }
 }
 
-impl From<Failure> for tonic::Status {
-    fn from(failure: Failure) -> Self {
+impl From<AdminFailure> for tonic::Status {
+    fn from(failure: AdminFailure) -> Self {
         let code = match failure.0.kind() {
-            FailureKind::Usage => tonic::Code::InvalidArgument,
-            FailureKind::Refused => tonic::Code::FailedPrecondition,
-            FailureKind::NoQuorum => tonic::Code::Aborted,
-            FailureKind::Failed => tonic::Code::Internal,
+            AdminFailureKind::Usage => tonic::Code::InvalidArgument,
+            AdminFailureKind::Refused => tonic::Code::FailedPrecondition,
+            AdminFailureKind::NoQuorum => tonic::Code::Aborted,
+            AdminFailureKind::Failed => tonic::Code::Internal,
         };
         tonic::Status::with_details(code, failure.0.cause.clone(), failure.0.encode_to_vec().into())
     }
@@ -127,56 +128,58 @@ const HANDOVER_WAIT: Duration = Duration::from_millis(250);
 const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// How long a request waits for a switchover if it does not set `wait_ms`.
-const USUAL_WAIT: Duration = Duration::from_secs(10);
+const DEFAULT_REQUEST_WAIT: Duration = Duration::from_secs(10);
 /// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
-const LONGEST_WAIT: Duration = Duration::from_hours(1);
+const REQUEST_WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// The length of the longest login that is shown in full. The user id has to stay visible beside it.
 const LOGIN_MAX: usize = 64;
 
-fn wait(wait_ms: u64) -> Duration {
+fn request_wait(wait_ms: u64) -> Duration {
     match wait_ms {
-        0 => USUAL_WAIT,
-        ms => Duration::from_millis(ms).min(LONGEST_WAIT),
+        0 => DEFAULT_REQUEST_WAIT,
+        ms => Duration::from_millis(ms).min(REQUEST_WAIT_MAX),
     }
 }
 
-fn member(text: &str) -> Result<Name, Failure> {
+fn parse_member_name(text: &str) -> Result<Name, AdminFailure> {
     text.parse().map_err(|e| {
-        Failure::new(
-            FailureKind::Refused,
+        AdminFailure::new(
+            AdminFailureKind::Refused,
             format!("no member is named that: {e}"),
             "vipctl status lists the members",
         )
     })
 }
 
-fn ordered(request: &proto::OrderRequest) -> Result<Requested, Failure> {
+fn parse_order(request: &proto::OrderRequest) -> Result<RequestedAction, AdminFailure> {
     use proto::order_request::Order;
     match request.order() {
-        Order::Drain => Ok(Requested::Order(Directive::Drain(member(&request.member)?))),
-        Order::Undrain => Ok(Requested::Order(Directive::Undrain(member(&request.member)?))),
-        Order::Pause => Ok(Requested::Order(Directive::Pause)),
-        Order::Resume => Ok(Requested::Order(Directive::Resume)),
-        Order::Rebalance => Ok(Requested::Rebalance),
-        Order::Unspecified => Err(Failure::unsupported("order")),
+        Order::Drain => Ok(RequestedAction::Order(OperatorOrder::Drain(parse_member_name(&request.member)?))),
+        Order::Undrain => {
+            Ok(RequestedAction::Order(OperatorOrder::Undrain(parse_member_name(&request.member)?)))
+        }
+        Order::Pause => Ok(RequestedAction::Order(OperatorOrder::Pause)),
+        Order::Resume => Ok(RequestedAction::Order(OperatorOrder::Resume)),
+        Order::Rebalance => Ok(RequestedAction::Rebalance),
+        Order::Unspecified => Err(AdminFailure::unsupported("order")),
     }
 }
 
 /// Why a member cannot tell whether HAProxy runs its files, and how to change that.
-pub struct CannotTell {
+pub struct HaproxyFilesError {
     pub why: String,
     pub remedy: String,
 }
 
-impl CannotTell {
+impl HaproxyFilesError {
     pub fn new(why: &str, remedy: &str) -> Self {
         Self { why: why.to_owned(), remedy: remedy.to_owned() }
     }
 }
 
 /// Runs diagnostic checks on this member and its environment. Implemented by the `doctor` module.
-pub trait Examiner: Send + Sync + 'static {
+pub trait MemberExaminer: Send + Sync + 'static {
     /// The smallest AWS policies that this member's configuration needs. `status` is this member's own view.
     fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies>;
 
@@ -190,7 +193,7 @@ pub trait Examiner: Send + Sync + 'static {
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
     /// Tells whether HAProxy is newer than its files.
-    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, CannotTell>>;
+    fn haproxy_files(&self) -> BoxFuture<'_, Result<proto::HaproxyFiles, HaproxyFilesError>>;
 
     /// Lists the ports on which this member would answer clients.
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
@@ -208,15 +211,18 @@ pub trait Examiner: Send + Sync + 'static {
 }
 
 /// Validates the new member in a request. `next` is the correct usage of the command, which is included in any error.
-fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Failure> {
-    let usage = |cause: String, next: &str| Failure::new(FailureKind::Usage, cause, next);
+fn parse_new_member(
+    newcomer: Option<&proto::Newcomer>,
+    next: &str,
+) -> Result<MemberDescription, AdminFailure> {
+    let usage = |cause: String, next: &str| AdminFailure::new(AdminFailureKind::Usage, cause, next);
     let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
     let address = |key: &str, text: &str| {
         let wrong =
             || usage(format!("{key} \"{}\" is not a HOST:PORT that others can reach", truncate(text)), next);
         reachable_address(text).ok_or_else(wrong)
     };
-    Ok(Member {
+    Ok(MemberDescription {
         name: n.name.parse().map_err(|e: vipd_model::ParseError| usage(e.to_string(), next))?,
         peer: address("peer", &n.peer)?,
         admin: n.admin.as_deref().map(|text| address("admin", text)).transpose()?,
@@ -227,27 +233,28 @@ fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Fa
 }
 
 /// Parses the membership change in `request`. Returns `None` if the request only lists the members.
-fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>, Failure> {
+fn parse_member_change(request: &proto::MembersRequest) -> Result<Option<MembershipRequest>, AdminFailure> {
     use proto::members_request::Change;
     Ok(Some(match request.change() {
         Change::List => return Ok(None),
         Change::Add => {
             let next = "vipctl member add NAME --peer HOST:PORT";
-            MemberChange::Add(newcomer(request.newcomer.as_ref(), next)?)
+            MembershipRequest::Add(parse_new_member(request.newcomer.as_ref(), next)?)
         }
-        Change::Promote => MemberChange::Promote(member(&request.member)?),
-        Change::Remove => MemberChange::Remove(member(&request.member)?),
+        Change::Promote => MembershipRequest::Promote(parse_member_name(&request.member)?),
+        Change::Remove => MembershipRequest::Remove(parse_member_name(&request.member)?),
         Change::Replace => {
             let next = "vipctl member replace OLD NEW --peer HOST:PORT";
-            let (old, new) = (member(&request.member)?, newcomer(request.newcomer.as_ref(), next)?);
-            MemberChange::Replace { old, new }
+            let (old, new) =
+                (parse_member_name(&request.member)?, parse_new_member(request.newcomer.as_ref(), next)?);
+            MembershipRequest::Replace { old, new }
         }
-        Change::Unspecified => return Err(Failure::unsupported("change of the members")),
+        Change::Unspecified => return Err(AdminFailure::unsupported("change of the members")),
     }))
 }
 
 /// Returns the latest result of each permission check by member `name`, and the tables that it has not checked yet.
-fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
+fn permission_checks(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
     let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
     let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
     // Take the first overlay address and all Elastic IPs. The other overlay addresses use the same tables as the first.
@@ -258,7 +265,7 @@ fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>
 }
 
 /// Returns a warning if a planned move to the member `to` would reset the open connections.
-fn resets(status: &proto::Status, to: &str) -> Option<String> {
+fn reset_warning(status: &proto::Status, to: &str) -> Option<String> {
     let member = status.members.iter().find(|m| m.name == to)?;
     let why = member.resets_connections.as_deref().filter(|why| !why.is_empty())?;
     Some(format!("the open connections are reset: {why}"))
@@ -267,23 +274,23 @@ fn resets(status: &proto::Status, to: &str) -> Option<String> {
 /// Passes requests to the driver or to the leader. Cheap to clone.
 #[derive(Clone)]
 pub struct AdminHandler {
-    queries: mpsc::Sender<Query>,
+    queries: mpsc::Sender<DriverQuery>,
     consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
-    examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
+    examiner: Arc<OnceLock<Arc<dyn MemberExaminer>>>,
     /// What vipd's start waits for, such as a port. There is no `examiner` meanwhile.
     start_wait: tokio::sync::watch::Sender<Option<String>>,
     /// The source of the revocation lists that other members ask for. `None` without TLS.
-    credentials: Option<Arc<Credentials>>,
+    credentials: Option<Arc<TlsCredentials>>,
     /// The caller's identity, which is sent along with requests to other members.
-    who: Arc<Who>,
+    caller: Arc<OperatorIdentity>,
     /// Rate-limits the log messages about requests delegated by other members.
-    refusals: Arc<Refusals>,
-    recent_status: Arc<Recent<Result<proto::Status, Failure>>>,
+    refusal_log: Arc<RequestLogLimiter>,
+    recent_status: Arc<ResponseCache<Result<proto::Status, AdminFailure>>>,
 }
 
 impl AdminHandler {
     pub fn new(
-        queries: mpsc::Sender<Query>,
+        queries: mpsc::Sender<DriverQuery>,
         consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
     ) -> Self {
         Self {
@@ -292,57 +299,61 @@ impl AdminHandler {
             examiner: Arc::default(),
             start_wait: tokio::sync::watch::Sender::default(),
             credentials: None,
-            who: Arc::default(),
-            refusals: Arc::default(),
+            caller: Arc::default(),
+            refusal_log: Arc::default(),
             recent_status: Arc::default(),
         }
     }
 
-    pub fn with_credentials(self, credentials: Option<Arc<Credentials>>) -> Self {
+    pub fn with_credentials(self, credentials: Option<Arc<TlsCredentials>>) -> Self {
         Self { credentials, ..self }
     }
 
     /// Returns a copy of this handler that acts on behalf of `principal`. Delegated requests carry that identity. `login` is what the caller
     /// says about itself. It is used only on the local socket, where sudo gives every operator the same user id.
-    pub fn asked_by(&self, principal: Option<&Principal>, login: Option<&str>) -> Self {
-        let mut who = principal.map_or_default(Who::from);
-        if let (Some(Principal::Local { uid, .. }), Some(login)) = (principal, login) {
+    pub fn on_behalf_of(&self, principal: Option<&CallerPrincipal>, login: Option<&str>) -> Self {
+        let mut who = principal.map_or_default(OperatorIdentity::from);
+        if let (Some(CallerPrincipal::Local { uid, .. }), Some(login)) = (principal, login) {
             who.name = format!("{} (uid {uid})", cut(login, LOGIN_MAX));
         }
-        Self { who: Arc::new(who), ..self.clone() }
+        Self { caller: Arc::new(who), ..self.clone() }
     }
 
-    /// Sets the `Examiner` for this member. Only the first call has an effect.
-    pub fn set_examiner(&self, examiner: Arc<dyn Examiner>) {
+    /// Sets the `MemberExaminer` for this member. Only the first call has an effect.
+    pub fn set_examiner(&self, examiner: Arc<dyn MemberExaminer>) {
         let _ = self.examiner.set(examiner);
     }
 
-    fn examiner(&self) -> Result<&dyn Examiner, Failure> {
-        self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting())
+    fn examiner(&self) -> Result<&dyn MemberExaminer, AdminFailure> {
+        self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting_failure())
     }
 
     pub fn set_start_wait(&self, why: Option<String>) {
         self.start_wait.send_replace(why);
     }
 
-    fn starting(&self) -> Failure {
+    fn starting_failure(&self) -> AdminFailure {
         if let Some(why) = self.start_wait.borrow().as_ref() {
             let next = "if that lasts, correct vipd.toml and run systemctl restart vipd";
-            return Failure::new(FailureKind::NoQuorum, format!("vipd is starting, and {why}"), next);
+            return AdminFailure::new(
+                AdminFailureKind::NoQuorum,
+                format!("vipd is starting, and {why}"),
+                next,
+            );
         }
-        Failure::starting(self.examiner.get().map(|examiner| examiner.waits()))
+        AdminFailure::starting(self.examiner.get().map(|examiner| examiner.waits()))
     }
 
     /// Asks every member to examine itself, and then checks the cluster as a whole. Without a cluster, this member examines
     /// only itself.
-    pub async fn doctor(&self) -> Result<proto::Diagnosis, Failure> {
+    pub async fn diagnose(&self) -> Result<proto::Diagnosis, AdminFailure> {
         let consensus = self.consensus.borrow().clone();
         let Some(consensus) = consensus else { return Ok(self.examiner()?.examine_alone().await) };
-        let verb = raft::Verb::Examine(proto::ExamineRequest {});
+        let verb = raft::DelegatedCommand::Examine(proto::ExamineRequest {});
         let (mine, answers) = tokio::join!(self.examine(), self.ask_others(&consensus, verb));
         let status = self.status(false).await?;
         let others = answers.into_iter().filter_map(|answer| match answer {
-            raft::Answer::Findings(findings) => Some(findings),
+            raft::DelegatedResponse::Findings(findings) => Some(findings),
             _ => None,
         });
         let examined = others.chain([mine?]).map(|findings| (findings.member.clone(), findings)).collect();
@@ -350,15 +361,20 @@ impl AdminHandler {
     }
 
     /// Sends `verb` to all other members at once, and returns the answers that arrive in time.
-    async fn ask_others(&self, consensus: &Consensus, verb: raft::Verb) -> Vec<raft::Answer> {
-        let others = consensus.others();
-        let calls =
-            others.iter().map(|name| consensus.ask(name, verb.clone(), &self.who, EXAMINATION_TIMEOUT));
+    async fn ask_others(
+        &self,
+        consensus: &Consensus,
+        verb: raft::DelegatedCommand,
+    ) -> Vec<raft::DelegatedResponse> {
+        let others = consensus.other_member_names();
+        let calls = others
+            .iter()
+            .map(|name| consensus.send_to_member(name, verb.clone(), &self.caller, EXAMINATION_TIMEOUT));
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    async fn examine(&self) -> Result<proto::Findings, Failure> {
-        let status = self.ask(Query::Status).await?;
+    async fn examine(&self) -> Result<proto::Findings, AdminFailure> {
+        let status = self.query_driver(DriverQuery::Status).await?;
         let examiner = self.examiner()?;
         let (findings, service_ports) =
             tokio::join!(examiner.examine(status.clone()), examiner.service_ports());
@@ -366,63 +382,78 @@ impl AdminHandler {
         Ok(proto::Findings { member: status.seen_by, findings, service_ports })
     }
 
-    pub async fn haproxy_files(&self) -> Result<proto::HaproxyFiles, Failure> {
-        self.examiner()?.haproxy_files().await.map_err(|CannotTell { why, remedy }| {
+    pub async fn haproxy_files(&self) -> Result<proto::HaproxyFiles, AdminFailure> {
+        self.examiner()?.haproxy_files().await.map_err(|HaproxyFilesError { why, remedy }| {
             let cause = format!("vipd cannot tell whether HAProxy runs its files: {why}");
             let next =
                 format!("{remedy}. Until then, wait ten seconds after a reload, and leave out --reloaded");
-            Failure::new(FailureKind::Usage, cause, next)
+            AdminFailure::new(AdminFailureKind::Usage, cause, next)
         })
     }
 
-    pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {
-        let status = self.ask(Query::Status).await?;
+    pub async fn iam_policies(&self) -> Result<proto::IamPolicies, AdminFailure> {
+        let status = self.query_driver(DriverQuery::Status).await?;
         Ok(self.examiner()?.iam_policies(status).await)
     }
 
-    async fn ask<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> Result<T, Failure> {
+    async fn query_driver<T>(
+        &self,
+        query: impl FnOnce(oneshot::Sender<T>) -> DriverQuery,
+    ) -> Result<T, AdminFailure> {
         if self.consensus.borrow().is_none() {
-            return Err(self.starting());
+            return Err(self.starting_failure());
         }
         let (tx, rx) = oneshot::channel();
-        self.queries.send(query(tx)).await.map_err(|_| Failure::stopping())?;
-        rx.await.map_err(|_| Failure::stopping())
+        self.queries.send(query(tx)).await.map_err(|_| AdminFailure::stopping())?;
+        rx.await.map_err(|_| AdminFailure::stopping())
     }
 
     /// Reads this member's gauges. Returns those of a member without a cluster while it starts or stops.
     pub async fn gauges(&self) -> Vec<Gauge> {
-        self.ask(Query::Gauges).await.unwrap_or_else(|_| crate::driver::gauges::at_start().collect())
+        self.query_driver(DriverQuery::Gauges)
+            .await
+            .unwrap_or_else(|_| crate::driver::gauges::at_start().collect())
     }
 
     /// Sends a request to this member's engine. With `force`, the VIP may move even if the cluster is paused, and
     /// even to a member that would serve the clients worse.
-    async fn request(&self, what: Requested, force: bool, wait_ms: u64) -> Result<Answer, Undone> {
-        let while_paused = if force { WhilePaused::Move } else { WhilePaused::Refuse };
-        let wait = wait(wait_ms);
-        let operator = self.who.name.clone();
-        let query = |reply| Query::Request { operator, what, while_paused, is_forced: force, wait, reply };
-        match self.ask(query).await? {
+    async fn request_from_engine(
+        &self,
+        what: RequestedAction,
+        force: bool,
+        wait_ms: u64,
+    ) -> Result<ControlResponse, LocalRequestError> {
+        let while_paused = if force { PausePolicy::Move } else { PausePolicy::Refuse };
+        let wait = request_wait(wait_ms);
+        let operator = self.caller.name.clone();
+        let query =
+            |reply| DriverQuery::Request { operator, what, while_paused, is_forced: force, wait, reply };
+        match self.query_driver(query).await? {
             Ok(answer) => Ok(answer),
-            Err(Refusal::NotLeader) => Err(Undone::NotLeader),
-            Err(refusal) => Err(Undone::Failed(Failure::from(&refusal))),
+            Err(RequestRefusal::NotLeader) => Err(LocalRequestError::NotLeader),
+            Err(refusal) => Err(LocalRequestError::Failed(AdminFailure::from(&refusal))),
         }
     }
 
     /// Delegates a request to the leader, and returns its answer.
-    async fn delegate(&self, verb: raft::Verb, deadline: Duration) -> Result<raft::Answer, Failure> {
-        let consensus = self.consensus.borrow().clone().ok_or_else(|| self.starting())?;
-        match consensus.delegate(verb, &self.who, deadline).await {
-            Ok(raft::Answer::Failure(failure)) => Err(Failure(failure)),
+    async fn delegate(
+        &self,
+        verb: raft::DelegatedCommand,
+        deadline: Duration,
+    ) -> Result<raft::DelegatedResponse, AdminFailure> {
+        let consensus = self.consensus.borrow().clone().ok_or_else(|| self.starting_failure())?;
+        match consensus.delegate(verb, &self.caller, deadline).await {
+            Ok(raft::DelegatedResponse::Failure(failure)) => Err(AdminFailure(failure)),
             Ok(answer) => Ok(answer),
-            Err(Unanswered::NotSent) => Err(Failure::no_leader()),
-            Err(Unanswered::Unknown(leader)) => Err(Failure::unknown(&leader)),
+            Err(DelegationError::NotSent) => Err(AdminFailure::no_leader()),
+            Err(DelegationError::OutcomeUnknown(leader)) => Err(AdminFailure::unknown_outcome(&leader)),
         }
     }
 
     /// Returns the leader's view of the cluster. Returns this member's own view instead if `local` is true, or if the
     /// leader does not respond.
-    pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
-        let mut status = self.view(local).await?;
+    pub async fn status(&self, local: bool) -> Result<proto::Status, AdminFailure> {
+        let mut status = self.leader_or_local_status(local).await?;
         for warning in self.examiner.get().map_or_default(|examiner| examiner.local_warnings()) {
             status.add_problem(warning);
         }
@@ -430,47 +461,47 @@ impl AdminHandler {
     }
 
     /// Like [`Self::status`], but it may be a moment old.
-    pub async fn shared_status(&self) -> Result<proto::Status, Failure> {
-        self.recent_status.or(self.status(false)).await
+    pub async fn shared_status(&self) -> Result<proto::Status, AdminFailure> {
+        self.recent_status.get_or_refresh(self.status(false)).await
     }
 
-    async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
+    async fn leader_or_local_status(&self, local: bool) -> Result<proto::Status, AdminFailure> {
         if !local {
-            let verb = raft::Verb::Status(proto::StatusRequest { local: true, shared: false });
-            if let Ok(raft::Answer::Status(status)) = self.delegate(verb, LEADER_TIMEOUT).await {
+            let verb = raft::DelegatedCommand::Status(proto::StatusRequest { local: true, shared: false });
+            if let Ok(raft::DelegatedResponse::Status(status)) = self.delegate(verb, LEADER_TIMEOUT).await {
                 return Ok(status);
             }
         }
-        self.ask(Query::Status).await
+        self.query_driver(DriverQuery::Status).await
     }
 
-    pub async fn history(&self, limit: u32) -> Result<proto::History, Failure> {
+    pub async fn history(&self, limit: u32) -> Result<proto::History, AdminFailure> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        self.ask(|tx| Query::History(limit, tx)).await
+        self.query_driver(|tx| DriverQuery::History(limit, tx)).await
     }
 
     /// Performs a switchover. If this member is not the leader, delegates the request to the leader.
     pub async fn transfer(
         &self,
         request: proto::TransferLeaderRequest,
-    ) -> Result<proto::TransferLeaderResponse, Failure> {
-        match self.transfer_here(&request).await {
-            Err(Undone::NotLeader) => {}
-            result => return result.map_err(Failure::from),
+    ) -> Result<proto::TransferLeaderResponse, AdminFailure> {
+        match self.transfer_locally(&request).await {
+            Err(LocalRequestError::NotLeader) => {}
+            result => return result.map_err(AdminFailure::from),
         }
-        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
-        match self.delegate(raft::Verb::Transfer(request), deadline).await? {
-            raft::Answer::Transfer(response) => Ok(response),
-            _ => Err(Failure::no_leader()),
+        let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::DelegatedCommand::Transfer(request), deadline).await? {
+            raft::DelegatedResponse::Transfer(response) => Ok(response),
+            _ => Err(AdminFailure::no_leader()),
         }
     }
 
     /// Applies an operator's order, such as a drain or a pause. The order is durable once the leader has written it to
     /// the log. The leadership may move while a drain waits for the routes. Repeating an order does no harm, so the next
     /// leader is then asked.
-    pub async fn order(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
+    pub async fn order(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, AdminFailure> {
         match self.order_at_leader(request.clone()).await {
-            Err(failure) if failure == Failure::no_leader() => {
+            Err(failure) if failure == AdminFailure::no_leader() => {
                 runtime::sleep(HANDOVER_WAIT).await;
                 self.order_at_leader(request).await
             }
@@ -478,54 +509,65 @@ impl AdminHandler {
         }
     }
 
-    async fn order_at_leader(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
-        match self.order_here(&request).await {
-            Err(Undone::NotLeader) => {}
-            result => return result.map_err(Failure::from),
+    async fn order_at_leader(
+        &self,
+        request: proto::OrderRequest,
+    ) -> Result<proto::StandingOrders, AdminFailure> {
+        match self.order_locally(&request).await {
+            Err(LocalRequestError::NotLeader) => {}
+            result => return result.map_err(AdminFailure::from),
         }
-        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
-        match self.delegate(raft::Verb::Order(request), deadline).await? {
-            raft::Answer::Orders(response) => Ok(response),
-            _ => Err(Failure::no_leader()),
+        let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::DelegatedCommand::Order(request), deadline).await? {
+            raft::DelegatedResponse::Orders(response) => Ok(response),
+            _ => Err(AdminFailure::no_leader()),
         }
     }
 
     /// Applies the requested membership change, if any, and returns the list of members.
-    pub async fn members(&self, request: proto::MembersRequest) -> Result<proto::Members, Failure> {
-        self.members_for(request, Asked::ByAnOperator).await
+    pub async fn members(&self, request: proto::MembersRequest) -> Result<proto::Members, AdminFailure> {
+        self.members_for(request, AdminRequestSender::Operator).await
     }
 
     async fn members_for(
         &self,
         request: proto::MembersRequest,
-        asked: Asked,
-    ) -> Result<proto::Members, Failure> {
-        let moved = match (self.members_here(&request).await, asked) {
-            (Ok(Here::Done(members)), _) => return Ok(members),
+        asked: AdminRequestSender,
+    ) -> Result<proto::Members, AdminFailure> {
+        let moved = match (self.members_locally(&request).await, asked) {
+            (Ok(MembersRequestOutcome::Done(members)), _) => return Ok(members),
             // This member is the one being removed, and was the owner. It has now handed over the VIP, so delegate the
             // removal itself to the new leader.
-            (Ok(Here::HandedOver(moved)), _) => moved,
-            (Err(Undone::NotLeader), Asked::ByAnOperator) => None,
+            (Ok(MembersRequestOutcome::HandedOver(moved)), _) => moved,
+            (Err(LocalRequestError::NotLeader), AdminRequestSender::Operator) => None,
             (Err(undone), _) => return Err(undone.into()),
         };
-        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
-        match self.delegate(raft::Verb::Members(request), deadline).await? {
-            raft::Answer::Members(members) => {
+        let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::DelegatedCommand::Members(request), deadline).await? {
+            raft::DelegatedResponse::Members(members) => {
                 Ok(proto::Members { last_move: moved.or(members.last_move.clone()), ..members })
             }
-            _ => Err(Failure::no_leader()),
+            _ => Err(AdminFailure::no_leader()),
         }
     }
 
-    async fn members_here(&self, request: &proto::MembersRequest) -> Result<Here, Undone> {
-        if let Some(change) = member_change(request)? {
-            match self.request(Requested::Members(change), request.force, request.wait_ms).await? {
-                Answer::Moved(epoch) => return Ok(Here::HandedOver(self.made(epoch).await?)),
-                Answer::Kept | Answer::Would { .. } => {}
+    async fn members_locally(
+        &self,
+        request: &proto::MembersRequest,
+    ) -> Result<MembersRequestOutcome, LocalRequestError> {
+        if let Some(change) = parse_member_change(request)? {
+            match self
+                .request_from_engine(RequestedAction::Members(change), request.force, request.wait_ms)
+                .await?
+            {
+                ControlResponse::Moved(epoch) => {
+                    return Ok(MembersRequestOutcome::HandedOver(self.find_move(epoch).await?));
+                }
+                ControlResponse::Applied | ControlResponse::TransferPreview { .. } => {}
             }
         }
         let status = self.status(request.change() != proto::members_request::Change::List).await?;
-        Ok(Here::Done(proto::Members {
+        Ok(MembersRequestOutcome::Done(proto::Members {
             members: status.members,
             changing: status.changing,
             warnings: status.warnings,
@@ -533,19 +575,22 @@ impl AdminHandler {
         }))
     }
 
-    async fn order_here(&self, request: &proto::OrderRequest) -> Result<proto::StandingOrders, Undone> {
-        let what = ordered(request)?;
+    async fn order_locally(
+        &self,
+        request: &proto::OrderRequest,
+    ) -> Result<proto::StandingOrders, LocalRequestError> {
+        let what = parse_order(request)?;
         // Read the status before the move. Only the owner knows whether a move resets connections, and afterwards this
         // member is no longer the owner.
-        let before = self.ask(Query::Status).await?;
-        let last_move = match self.request(what, request.force, request.wait_ms).await? {
-            Answer::Moved(epoch) => self.made(epoch).await?,
-            Answer::Kept | Answer::Would { .. } => None,
+        let before = self.query_driver(DriverQuery::Status).await?;
+        let last_move = match self.request_from_engine(what, request.force, request.wait_ms).await? {
+            ControlResponse::Moved(epoch) => self.find_move(epoch).await?,
+            ControlResponse::Applied | ControlResponse::TransferPreview { .. } => None,
         };
-        let status = self.ask(Query::Status).await?;
+        let status = self.query_driver(DriverQuery::Status).await?;
         let is_drain = request.order() == proto::order_request::Order::Drain;
         let elastic = if is_drain { routes::elastic_ips_move(&before, &request.member) } else { None };
-        let resets = last_move.iter().filter_map(|made| resets(&before, &made.to));
+        let resets = last_move.iter().filter_map(|made| reset_warning(&before, &made.to));
         let warnings = resets.chain(elastic).chain(backups::on_moves(&before, &status)).collect();
         Ok(proto::StandingOrders {
             drained: status.members.into_iter().filter(|m| m.drained).map(|m| m.name).collect(),
@@ -556,35 +601,35 @@ impl AdminHandler {
         })
     }
 
-    async fn made(&self, epoch: Epoch) -> Result<Option<proto::Move>, Failure> {
+    async fn find_move(&self, epoch: Epoch) -> Result<Option<proto::Move>, AdminFailure> {
         Ok(self.history(0).await?.moves.into_iter().find(|m| m.epoch == epoch.0 && m.kind != REASSIGNMENT))
     }
 
-    async fn transfer_here(
+    async fn transfer_locally(
         &self,
         request: &proto::TransferLeaderRequest,
-    ) -> Result<proto::TransferLeaderResponse, Undone> {
-        let what = Requested::Transfer {
-            to: request.to.as_deref().map(member).transpose()?,
-            reason: Reason::asked(),
-            mode: if request.dry_run { TransferMode::DryRun } else { TransferMode::Do },
-            by: RequestedBy::Operator,
+    ) -> Result<proto::TransferLeaderResponse, LocalRequestError> {
+        let what = RequestedAction::Transfer {
+            to: request.to.as_deref().map(parse_member_name).transpose()?,
+            reason: SwitchoverReason::by_operator(),
+            mode: if request.dry_run { TransferMode::DryRun } else { TransferMode::Execute },
+            initiator: MoveInitiator::Operator,
         };
-        let before = self.ask(Query::Status).await?;
-        match self.request(what, request.force, request.wait_ms).await? {
-            Answer::Moved(epoch) => {
-                let last_move = self.made(epoch).await?;
-                let warnings = backups::on_moves(&before, &self.ask(Query::Status).await?);
+        let before = self.query_driver(DriverQuery::Status).await?;
+        match self.request_from_engine(what, request.force, request.wait_ms).await? {
+            ControlResponse::Moved(epoch) => {
+                let last_move = self.find_move(epoch).await?;
+                let warnings = backups::on_moves(&before, &self.query_driver(DriverQuery::Status).await?);
                 Ok(proto::TransferLeaderResponse { last_move, warnings, ..Default::default() })
             }
-            // The engine never returns `Kept` for a transfer request.
-            Answer::Kept => Ok(proto::TransferLeaderResponse::default()),
-            Answer::Would { from, to } => {
+            // The engine never returns `Applied` for a transfer request.
+            ControlResponse::Applied => Ok(proto::TransferLeaderResponse::default()),
+            ControlResponse::TransferPreview { from, to } => {
                 let would = proto::Move {
                     kind: "switchover".to_owned(),
                     from: from.map(|n| n.to_string()),
                     to: to.to_string(),
-                    reason: Reason::asked().text,
+                    reason: SwitchoverReason::by_operator().text,
                     ..proto::Move::default()
                 };
                 let status = before;
@@ -593,8 +638,8 @@ impl AdminHandler {
                 let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
                 let backups = owner.and_then(|owner| backups::on_move(&status, owner, to.as_str()));
                 let warnings =
-                    resets(&status, to.as_str()).into_iter().chain(elastic).chain(backups).collect();
-                let (rights, not_asked) = rights(status, &to);
+                    reset_warning(&status, to.as_str()).into_iter().chain(elastic).chain(backups).collect();
+                let (rights, not_asked) = permission_checks(status, &to);
                 let last_move = Some(would);
                 Ok(proto::TransferLeaderResponse { last_move, dry_run: true, rights, not_asked, warnings })
             }
@@ -603,34 +648,43 @@ impl AdminHandler {
 
     /// Answers a request that another member delegated. If this member is not the leader, the request fails and is not
     /// delegated again.
-    pub async fn answer(&self, delegated: raft::Delegated) -> raft::Answer {
-        if let Err(denied) = delegated::admit(&delegated, &self.refusals) {
-            return raft::Answer::Failure(proto::Failure::from(&denied));
+    pub async fn answer_delegated(&self, delegated: raft::DelegatedRequest) -> raft::DelegatedResponse {
+        if let Err(denied) = delegated::authorize(&delegated, &self.refusal_log) {
+            return raft::DelegatedResponse::Failure(proto::Failure::from(&denied));
         }
         // Keep the original caller's identity, in case this member has to delegate the rest of the request to a new
         // leader.
-        let handler = Self { who: Arc::new(delegated.who), ..self.clone() };
-        handler.carry_out(delegated.verb).await.unwrap_or_else(|failure| raft::Answer::Failure(failure.0))
+        let handler = Self { caller: Arc::new(delegated.operator), ..self.clone() };
+        handler
+            .carry_out(delegated.command)
+            .await
+            .unwrap_or_else(|failure| raft::DelegatedResponse::Failure(failure.0))
     }
 
-    async fn carry_out(&self, verb: raft::Verb) -> Result<raft::Answer, Failure> {
-        use raft::{Answer, Verb};
+    async fn carry_out(&self, verb: raft::DelegatedCommand) -> Result<raft::DelegatedResponse, AdminFailure> {
+        use raft::{DelegatedCommand, DelegatedResponse};
         Ok(match verb {
-            Verb::Status(_) => Answer::Status(self.status(true).await?),
-            Verb::Examine(_) => Answer::Findings(self.examine().await?),
-            Verb::FindConnection(wanted) => {
-                Answer::ConnectionHolder(self.find_own_connection(&wanted).await?)
+            DelegatedCommand::Status(_) => DelegatedResponse::Status(self.status(true).await?),
+            DelegatedCommand::Examine(_) => DelegatedResponse::Findings(self.examine().await?),
+            DelegatedCommand::FindConnection(wanted) => {
+                DelegatedResponse::ConnectionHolder(self.find_own_connection(&wanted).await?)
             }
-            Verb::RevocationList(request) => {
+            DelegatedCommand::RevocationList(request) => {
                 let lists = self.credentials.as_ref().map(|credentials| credentials.answer(&request));
-                Answer::RevocationList(lists.unwrap_or_default())
+                DelegatedResponse::RevocationList(lists.unwrap_or_default())
             }
-            Verb::Timeline(theirs) => {
-                Answer::Timeline(self.ask(|reply| Query::Timeline(theirs, reply)).await?)
+            DelegatedCommand::Timeline(theirs) => DelegatedResponse::Timeline(
+                self.query_driver(|reply| DriverQuery::Timeline(theirs, reply)).await?,
+            ),
+            DelegatedCommand::Transfer(request) => {
+                DelegatedResponse::Transfer(self.transfer_locally(&request).await?)
             }
-            Verb::Transfer(request) => Answer::Transfer(self.transfer_here(&request).await?),
-            Verb::Order(request) => Answer::Orders(self.order_here(&request).await?),
-            Verb::Members(request) => Answer::Members(self.members_for(request, Asked::ByAMember).await?),
+            DelegatedCommand::Order(request) => {
+                DelegatedResponse::Orders(self.order_locally(&request).await?)
+            }
+            DelegatedCommand::Members(request) => {
+                DelegatedResponse::Members(self.members_for(request, AdminRequestSender::Member).await?)
+            }
         })
     }
 }
@@ -641,32 +695,32 @@ pub mod fuzz;
 
 /// The sender of a request. If this member is not the leader, it delegates operators' requests to the leader, and
 /// refuses requests from other members.
-enum Asked {
-    ByAnOperator,
-    ByAMember,
+enum AdminRequestSender {
+    Operator,
+    Member,
 }
 
-enum Here {
+enum MembersRequestOutcome {
     Done(proto::Members),
     HandedOver(Option<proto::Move>),
 }
 
-enum Undone {
+enum LocalRequestError {
     NotLeader,
-    Failed(Failure),
+    Failed(AdminFailure),
 }
 
-impl From<Failure> for Undone {
-    fn from(failure: Failure) -> Self {
-        Undone::Failed(failure)
+impl From<AdminFailure> for LocalRequestError {
+    fn from(failure: AdminFailure) -> Self {
+        LocalRequestError::Failed(failure)
     }
 }
 
-impl From<Undone> for Failure {
-    fn from(undone: Undone) -> Self {
+impl From<LocalRequestError> for AdminFailure {
+    fn from(undone: LocalRequestError) -> Self {
         match undone {
-            Undone::NotLeader => Failure::no_leader(),
-            Undone::Failed(failure) => failure,
+            LocalRequestError::NotLeader => AdminFailure::no_leader(),
+            LocalRequestError::Failed(failure) => failure,
         }
     }
 }

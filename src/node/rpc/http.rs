@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::admin_handler::AdminHandler;
-use super::recent::{Demand, Recent};
+use super::recent::{CallRateMeter, ResponseCache};
 use crate::metrics::{MEDIA_TYPE, Metrics};
 use vipd_runtime::clock;
 use vipd_transport::conn::accept;
@@ -42,7 +42,7 @@ const HEADERS_MAX: usize = 32;
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum lifetime of a connection. It applies even if the client has stopped reading responses.
-const CONNECTION_MAX: Duration = Duration::from_mins(1);
+const CONNECTION_LIFETIME_MAX: Duration = Duration::from_mins(1);
 
 /// Serves the HTTP endpoints in `routes` until the process exits.
 pub(super) async fn serve(listener: TcpListener, routes: Router) {
@@ -67,7 +67,7 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
                 .max_headers(HEADERS_MAX)
                 .max_buf_size(HEAD_MAX_BYTES)
                 .serve_connection(TokioIo::new(stream), service);
-            let _ = tokio::time::timeout(CONNECTION_MAX, connection).await;
+            let _ = tokio::time::timeout(CONNECTION_LIFETIME_MAX, connection).await;
             drop(place);
         });
     }
@@ -75,24 +75,24 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
 
 /// The member state exposed by the HTTP health check endpoints.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Readiness {
+pub struct MemberReadiness {
     /// True if this member is the leader or a follower in a cluster.
-    pub ready: bool,
-    pub owner: bool,
+    pub is_ready: bool,
+    pub is_owner: bool,
     /// A route table or an Elastic IP is assigned to this member.
-    pub assignee: bool,
+    pub is_assignee: bool,
     /// Why this member is not in service, or `None` if it is in service. A rolling upgrade or replacement waits for
     /// `None` before it proceeds to the next host.
     pub not_in_service: Option<String>,
 }
 
-impl Default for Readiness {
+impl Default for MemberReadiness {
     /// The state of a member that has just started.
     fn default() -> Self {
         Self {
-            ready: false,
-            owner: false,
-            assignee: false,
+            is_ready: false,
+            is_owner: false,
+            is_assignee: false,
             not_in_service: Some("it belongs to no cluster yet".to_owned()),
         }
     }
@@ -107,39 +107,45 @@ impl Default for Readiness {
 /// - `/in-service`: this member is a voter, has caught up and can serve.
 ///
 /// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
-pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<Readiness>) -> Router {
+pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<MemberReadiness>) -> Router {
     let (ready, assignee, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
-    let scrapes = Arc::new(Scrapes { metrics, member, demand: Demand::default(), recent: Recent::default() });
+    let scrapes = Arc::new(MetricsEndpoint {
+        metrics,
+        handler: member,
+        call_rate: CallRateMeter::default(),
+        cache: ResponseCache::default(),
+    });
     Router::new()
         .route("/metrics", on(asked, move || async move { scrapes.answer().await }))
         .route("/livez", on(asked, || async { "ok\n" }))
-        .route("/readyz", on(asked, move || async move { check(ready.borrow().ready) }))
-        .route("/leader", on(asked, move || async move { check(readiness.borrow().owner) }))
-        .route("/server", on(asked, move || async move { check(assignee.borrow().assignee) }))
-        .route("/in-service", on(asked, move || async move { say_why(&in_service.borrow()) }))
+        .route("/readyz", on(asked, move || async move { check(ready.borrow().is_ready) }))
+        .route("/leader", on(asked, move || async move { check(readiness.borrow().is_owner) }))
+        .route("/server", on(asked, move || async move { check(assignee.borrow().is_assignee) }))
+        .route("/in-service", on(asked, move || async move { in_service_response(&in_service.borrow()) }))
 }
 
-fn say_why(readiness: &Readiness) -> (StatusCode, String) {
+fn in_service_response(readiness: &MemberReadiness) -> (StatusCode, String) {
     match &readiness.not_in_service {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("no: {why}\n")),
     }
 }
 
-struct Scrapes {
+struct MetricsEndpoint {
     metrics: Metrics,
-    member: AdminHandler,
-    demand: Demand,
-    recent: Recent<Result<Bytes, String>>,
+    handler: AdminHandler,
+    call_rate: CallRateMeter,
+    cache: ResponseCache<Result<Bytes, String>>,
 }
 
-impl Scrapes {
+impl MetricsEndpoint {
     async fn answer(&self) -> Response {
-        let is_crowded = self.demand.is_high(clock::now());
-        let text = if is_crowded { self.recent.or(self.render()).await } else { self.render().await };
+        let is_crowded = self.call_rate.is_high(clock::now());
+        let text =
+            if is_crowded { self.cache.get_or_refresh(self.render()).await } else { self.render().await };
         match text {
             Ok(text) => ([(CONTENT_TYPE, MEDIA_TYPE)], text).into_response(),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error).into_response(),
@@ -147,8 +153,8 @@ impl Scrapes {
     }
 
     async fn render(&self) -> Result<Bytes, String> {
-        let gauges = self.member.gauges().await;
-        self.metrics.text(&gauges).map(Bytes::from).map_err(|error| format!("{error}\n"))
+        let gauges = self.handler.gauges().await;
+        self.metrics.render(&gauges).map(Bytes::from).map_err(|error| format!("{error}\n"))
     }
 }
 
@@ -159,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    fn routes_with(readiness: watch::Receiver<Readiness>) -> Router {
+    fn routes_with(readiness: watch::Receiver<MemberReadiness>) -> Router {
         let starting = AdminHandler::new(tokio::sync::mpsc::channel(1).0, watch::channel(None).1);
         router(Metrics::new().unwrap(), starting, readiness)
     }
@@ -167,8 +173,12 @@ mod tests {
     #[tokio::test]
     async fn options_and_head_are_answered_as_get() {
         for (owner, wanted) in [(true, StatusCode::OK), (false, StatusCode::SERVICE_UNAVAILABLE)] {
-            let (_readiness, seen) =
-                watch::channel(Readiness { ready: true, owner, assignee: false, not_in_service: None });
+            let (_readiness, seen) = watch::channel(MemberReadiness {
+                is_ready: true,
+                is_owner: owner,
+                is_assignee: false,
+                not_in_service: None,
+            });
             let routes = routes_with(seen);
             for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
                 let request = Request::builder().method(&method).uri("/leader").body(Body::empty()).unwrap();
@@ -182,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn in_service_explains_a_refusal() {
-        let (readiness, seen) = watch::channel(Readiness::default());
+        let (readiness, seen) = watch::channel(MemberReadiness::default());
         let routes = routes_with(seen);
         let ask = || async {
             let answer = routes
@@ -196,10 +206,10 @@ mod tests {
         };
         let no = "no: it belongs to no cluster yet\n".to_owned();
         assert_eq!(ask().await, (StatusCode::SERVICE_UNAVAILABLE, no));
-        readiness.send_replace(Readiness {
-            ready: true,
-            owner: false,
-            assignee: false,
+        readiness.send_replace(MemberReadiness {
+            is_ready: true,
+            is_owner: false,
+            is_assignee: false,
             not_in_service: None,
         });
         assert_eq!(ask().await, (StatusCode::OK, "ok\n".to_owned()));

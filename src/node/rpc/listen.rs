@@ -10,22 +10,22 @@ use tower::layer::util::{Identity, Stack};
 use super::admin;
 use super::admin_handler::AdminHandler;
 use super::bind::{self, BindError};
-use super::http::{self, Readiness, router};
+use super::http::{self, MemberReadiness, router};
 use crate::metrics::Metrics;
 use vipd_api::proto;
 use vipd_api::proto::peer_server::PeerServer;
 use vipd_config::Config;
 use vipd_raft::PeerService;
-use vipd_raft::lifeline::Lifelines;
+use vipd_raft::lifeline::LifelineAcceptor;
 use vipd_transport::conn::accept;
 use vipd_transport::conn::authorize::AuthorizeLayer;
-use vipd_transport::conn::caller::Age;
+use vipd_transport::conn::caller::ConnectionAgeLimits;
 use vipd_transport::conn::inflight_bytes::InflightLimitLayer;
 use vipd_transport::conn::limiter::ConnectionLimiter;
-use vipd_transport::conn::limits::{self, Bounds};
-use vipd_transport::conn::socket::{SocketAuthenticator, SocketError};
+use vipd_transport::conn::limits::{self, Http2Limits};
+use vipd_transport::conn::socket::{UnixSocketAuthenticator, UnixSocketError};
 use vipd_transport::conn::truncate_errors::TruncateErrorsLayer;
-use vipd_transport::tls::Transport;
+use vipd_transport::tls::ClusterTransport;
 
 /// Why a port or socket cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -33,16 +33,17 @@ pub enum ListenError {
     #[error(transparent)]
     Tcp(#[from] BindError),
     #[error(transparent)]
-    Unix(#[from] SocketError),
+    Unix(#[from] UnixSocketError),
     #[error("gRPC reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-type Layers = Stack<InflightLimitLayer, Stack<AuthorizeLayer, Stack<TruncateErrorsLayer, Identity>>>;
+type GrpcServerLayers =
+    Stack<InflightLimitLayer, Stack<AuthorizeLayer, Stack<TruncateErrorsLayer, Identity>>>;
 
 /// Builds the gRPC server used for every port and socket. Its layers authorize the caller, and then limit the request
 /// bytes held in memory. They also truncate long error messages.
-fn server(bounds: &Bounds, age: Age) -> Server<Layers> {
+fn server(bounds: &Http2Limits, age: ConnectionAgeLimits) -> Server<GrpcServerLayers> {
     Server::builder()
         .max_connection_age(age.max)
         .max_concurrent_streams(bounds.streams)
@@ -61,59 +62,59 @@ fn server(bounds: &Bounds, age: Age) -> Server<Layers> {
 }
 
 /// Binds and serves the peer port, which carries both gRPC calls and lifelines.
-pub async fn peers(
+pub async fn open_peer_port(
     config: &Config,
-    transport: &Transport,
+    transport: &ClusterTransport,
     service: PeerServer<PeerService>,
-    lifelines: Lifelines,
+    lifelines: LifelineAcceptor,
     handler: &AdminHandler,
 ) -> Result<(), ListenError> {
-    let listener = bind::required("peer.listen", config.peer_listen, handler).await?;
+    let listener = bind::bind_required("peer.listen", config.peer_listen, handler).await?;
     let limiter = ConnectionLimiter::new(limits::PEERS);
     let known = lifelines.clone();
-    tokio::spawn(limits::track_member_addresses(limiter.clone(), move || known.addresses()));
-    serve_members(listener, transport, service, lifelines, limiter, Age::USUAL);
+    tokio::spawn(limits::track_member_addresses(limiter.clone(), move || known.peer_addresses()));
+    serve_members(listener, transport, service, lifelines, limiter, ConnectionAgeLimits::USUAL);
     Ok(())
 }
 
 /// Serves a peer port that is already bound. The connection limits for non-members apply to all source addresses.
 pub fn serve_peers(
     listener: TcpListener,
-    transport: &Transport,
+    transport: &ClusterTransport,
     service: PeerServer<PeerService>,
-    lifelines: Lifelines,
+    lifelines: LifelineAcceptor,
 ) {
-    serve_peers_until(listener, transport, service, lifelines, Age::USUAL);
+    serve_peers_until(listener, transport, service, lifelines, ConnectionAgeLimits::USUAL);
 }
 
 /// Like [`serve_peers`], but `age` sets the maximum connection age. Lifelines have no maximum age.
 pub fn serve_peers_until(
     listener: TcpListener,
-    transport: &Transport,
+    transport: &ClusterTransport,
     service: PeerServer<PeerService>,
-    lifelines: Lifelines,
-    age: Age,
+    lifelines: LifelineAcceptor,
+    age: ConnectionAgeLimits,
 ) {
     serve_members(listener, transport, service, lifelines, ConnectionLimiter::new(limits::PEERS), age);
 }
 
 fn serve_members(
     listener: TcpListener,
-    transport: &Transport,
+    transport: &ClusterTransport,
     service: PeerServer<PeerService>,
-    lifelines: Lifelines,
+    lifelines: LifelineAcceptor,
     limiter: ConnectionLimiter,
-    age: Age,
+    age: ConnectionAgeLimits,
 ) {
     let on_lifeline = move |wire, principal| async move {
         // Once its greeting is verified, a lifeline moves to a new task, so that `accept` can no longer evict it.
-        if let Some(greeted) = lifelines.greet(wire, &principal).await {
+        if let Some(greeted) = lifelines.accept_greeting(wire, &principal).await {
             tokio::spawn(lifelines.hold(greeted));
         }
     };
     let calls = accept::members(listener, transport, limiter, on_lifeline, age);
     tokio::spawn(async move {
-        let server = &mut server(&limits::PEER_BOUNDS, age);
+        let server = &mut server(&limits::PEER_HTTP2_LIMITS, age);
         panic_on_end("peer", server.add_service(service).serve_with_incoming(calls).await);
     });
 }
@@ -125,33 +126,33 @@ fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
 }
 
 /// Serves `routes` on the operators' unix socket.
-pub fn operators_socket(config: &Config, routes: Routes) -> Result<(), ListenError> {
+pub fn open_admin_socket(config: &Config, routes: Routes) -> Result<(), ListenError> {
     let Some(path) = &config.admin_socket else { return Ok(()) };
-    let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
+    let authenticator = UnixSocketAuthenticator::new(config.admin_group.as_deref())?;
     let listener = authenticator.listen(path, config.admin_group.as_deref())?;
     tokio::spawn(async move {
         let calls = accept::local(listener, authenticator);
-        let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
+        let server = &mut server(&limits::OPERATOR_HTTP2_LIMITS, ConnectionAgeLimits::USUAL);
         panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
     });
     Ok(())
 }
 
 /// Serves `routes` on the operators' TCP port. `handler` tells the operators why the port is not open yet.
-pub async fn operators_port(
+pub async fn open_admin_port(
     config: &Config,
-    transport: &Transport,
+    transport: &ClusterTransport,
     routes: Routes,
     handler: &AdminHandler,
 ) -> Result<(), ListenError> {
     if let Some(address) = config.admin_listen {
-        serve_operators(bind::required("admin.listen", address, handler).await?, transport, routes);
+        serve_operators(bind::bind_required("admin.listen", address, handler).await?, transport, routes);
     }
     Ok(())
 }
 
 /// The gRPC services for operators, with gRPC's health and reflection services.
-pub async fn routes(handler: AdminHandler) -> Result<Routes, ListenError> {
+pub async fn admin_routes(handler: AdminHandler) -> Result<Routes, ListenError> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_serving::<proto::admin_server::AdminServer<admin::AdminService>>().await;
     let reflection = tonic_reflection::server::Builder::configure()
@@ -166,40 +167,45 @@ pub async fn routes(handler: AdminHandler) -> Result<Routes, ListenError> {
 }
 
 /// Serves an operators' port that is already bound.
-pub fn serve_operators(listener: TcpListener, transport: &Transport, routes: Routes) {
-    serve_operators_until(listener, transport, routes, Age::USUAL);
+pub fn serve_operators(listener: TcpListener, transport: &ClusterTransport, routes: Routes) {
+    serve_operators_until(listener, transport, routes, ConnectionAgeLimits::USUAL);
 }
 
 /// Like [`serve_operators`], but `age` sets the maximum connection age.
-pub fn serve_operators_until(listener: TcpListener, transport: &Transport, routes: Routes, age: Age) {
+pub fn serve_operators_until(
+    listener: TcpListener,
+    transport: &ClusterTransport,
+    routes: Routes,
+    age: ConnectionAgeLimits,
+) {
     let calls = accept::operators(listener, transport, age);
     tokio::spawn(async move {
-        let server = &mut server(&limits::OPERATOR_BOUNDS, age);
+        let server = &mut server(&limits::OPERATOR_HTTP2_LIMITS, age);
         panic_on_end("operators'", server.add_routes(routes).serve_with_incoming(calls).await);
     });
 }
 
 /// Serves the HTTP port, if one is configured. If the port is in use, keeps retrying in the background, because
 /// failover does not depend on this port. The returned channel holds the bind error until a retry succeeds.
-pub async fn monitors(
+pub async fn open_metrics_port(
     config: &Config,
     metrics: Metrics,
     member: AdminHandler,
-    readiness: watch::Receiver<Readiness>,
+    readiness: watch::Receiver<MemberReadiness>,
 ) -> Result<watch::Receiver<Option<String>>, ListenError> {
     let key = "metrics.listen";
     let (problem, problem_rx) = watch::channel(None);
     let Some(address) = config.metrics_listen else { return Ok(problem_rx) };
     let routes = router(metrics, member, readiness);
-    match bind::now(key, address).await {
+    match bind::try_bind(key, address).await {
         Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
-        Err(error) if error.may_pass() => {
+        Err(error) if error.is_transient() => {
             tracing::warn!("{error}; vipd runs without the metrics port, and keeps trying");
             let report =
                 move |error: Option<BindError>| drop(problem.send_replace(error.map(|e| e.to_string())));
             report(Some(error));
             tokio::spawn(async move {
-                let listener = bind::eventually(key, address, |error| report(Some(error))).await;
+                let listener = bind::retry_until_bound(key, address, |error| report(Some(error))).await;
                 report(None);
                 tracing::info!(%address, "the metrics port is served now");
                 http::serve(listener, routes).await;

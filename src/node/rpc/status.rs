@@ -23,24 +23,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 use self::clients::JudgedRoute;
-pub use self::history::a_move;
-use self::members::Seen;
-use crate::report::Received;
-use vipd_api::problem::{Kind, Severity};
+pub use self::history::move_to_proto;
+use self::members::ObservedMember;
+use crate::report::ReceivedReport;
+use vipd_api::problem::{ProblemKind, ProblemSeverity};
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
 use vipd_api::words::ClusterState;
 use vipd_config::Config;
-use vipd_engine::decide::{Engine, Role, Waits};
+use vipd_engine::decide::{DelayedMove, Engine, RaftRole};
 use vipd_model::route::UnmanagedRoute;
 use vipd_model::{EniId, Name, ServiceCounts, Time, WallMs, millis};
-use vipd_raft::{DataLoss, Heard, Stray};
-use vipd_runtime::dns::Unresolved;
-use vipd_transport::tls::Credentials;
+use vipd_raft::{DataLossKind, ReceivedReports, StrayHost};
+use vipd_runtime::dns::DnsLookupError;
+use vipd_transport::tls::TlsCredentials;
 
 /// Facts about this member's host.
 #[derive(Clone, Debug)]
-pub struct LocalHost {
+pub struct LocalHostInfo {
     pub zone: String,
     pub zone_id: Option<String>,
     pub eni: Option<EniId>,
@@ -48,46 +48,46 @@ pub struct LocalHost {
 
 /// What remains of a member's last report after its process has exited.
 #[derive(Clone, Debug)]
-pub struct LastExit {
+pub struct LastMemberExit {
     pub at: Time,
     /// By this, `vipctl install` can tell whether the key of a terminated host is revoked.
     pub certificate_serial: String,
 }
 
 /// The data from which a status is built.
-pub struct View<'a> {
+pub struct StatusInputs<'a> {
     pub config: &'a Config,
     /// Why the newest configuration file was refused.
-    pub refused: Option<&'a str>,
+    pub config_error: Option<&'a str>,
     /// The changed configuration keys that take effect only after a restart.
-    pub restart: &'a [&'static str],
+    pub keys_needing_restart: &'a [&'static str],
     /// Why vipd would fail to start if it were restarted now.
     pub start_problem: Option<&'a str>,
-    pub local_host: &'a LocalHost,
+    pub local_host: &'a LocalHostInfo,
     pub engine: &'a Engine,
-    pub heard: &'a Heard,
+    pub wire_reports: &'a ReceivedReports,
     /// The reports in `heard`, parsed.
-    pub reports: &'a BTreeMap<Name, Received>,
+    pub reports: &'a BTreeMap<Name, ReceivedReport>,
     /// The last exit of each member's process. A member's report is removed from `heard` when its process exits.
-    pub exits: &'a BTreeMap<Name, LastExit>,
+    pub exits: &'a BTreeMap<Name, LastMemberExit>,
     /// When this member last received an append from another leader.
-    pub leader_heard: Option<Time>,
-    pub quarantined: bool,
+    pub last_leader_contact: Option<Time>,
+    pub is_quarantined: bool,
     /// Why the cluster has not admitted this member yet. Empty once the member is admitted.
-    pub not_taken_in: String,
+    pub join_refusal: String,
     /// Why this member's ledger stays different from the leader's.
     pub ledger_problem: Option<String>,
     /// The hosts that use a member's name but do not connect from that member's address.
-    pub strays: Vec<Stray>,
+    pub strays: Vec<StrayHost>,
     /// The members that are running without their data.
-    pub lost_data: BTreeMap<Name, DataLoss>,
+    pub lost_data: BTreeMap<Name, DataLossKind>,
     /// The names that do not resolve on this host.
-    pub unresolved: Vec<Unresolved>,
+    pub unresolved_names: Vec<DnsLookupError>,
     pub now: Time,
     /// `None` without TLS.
-    pub credentials: Option<&'a Credentials>,
+    pub credentials: Option<&'a TlsCredentials>,
     /// The routes for the VIPs in tables that vipd does not manage.
-    pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
+    pub unmanaged_routes: &'a watch::Receiver<Vec<UnmanagedRoute>>,
     /// The findings of `doctor` because of which clients get no answer from this member.
     pub blockers: &'a watch::Receiver<Vec<proto::Blocker>>,
     /// What this member knows of HAProxy's files.
@@ -98,21 +98,21 @@ pub struct View<'a> {
 
 /// What the clients get.
 #[derive(Debug)]
-pub(crate) struct Judgement {
+pub(crate) struct VerdictDetails {
     pub verdict: Verdict,
     pub outage: Option<proto::Problem>,
     /// The members to which the failing routes lead.
     pub failing_members: BTreeSet<Name>,
 }
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// The status of the whole cluster, as this member sees it.
     pub fn status(&self) -> proto::Status {
         let d = self.engine;
         let members = self.members();
-        let vips = self.vips();
+        let vips = self.vip_routes();
         let of_members = self.member_problems(&members);
-        let Judgement { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
+        let VerdictDetails { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -123,26 +123,26 @@ impl View<'_> {
             set_up_by_init: self.config.is_set_up_by_init,
             routing: d.routing().into_str().to_owned(),
             changing: d.raft().is_changing(),
-            members: self.entries(&members),
+            members: self.member_entries(&members),
             vips,
-            last_move: d.ledger().last_move().map(a_move),
+            last_move: d.ledger().last_move().map(move_to_proto),
             seen_by: self.config.member.to_string(),
             epoch: claim.map_or(0, |c| c.epoch.0),
             route_repairs: d.repairs(),
             paused: paused_since.is_some(),
             paused_since,
-            waiting: d.waits(self.now).map(|waits| self.waiting(waits)),
+            waiting: d.delayed_move(self.now).map(|waits| self.waiting_move(waits)),
             lease_remaining_ms: d.open_permit().map(|p| millis(p.deadline().since(self.now))),
             ..proto::Status::default()
         };
         verdict.write_to(&mut status);
         let mut problems = self.problems(&status, &members, outage, of_members);
-        let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
+        let is_degraded = problems.iter().any(|problem| problem.severity() == ProblemSeverity::Error);
         status.state = self.state(is_degraded).into();
         // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the cluster,
         // because the cluster's rejection message already includes the command to run.
         if is_degraded
-            && !self.is_outside()
+            && !self.is_outside_cluster()
             && let Some(first) = problems.first_mut().filter(|first| first.remedy.is_empty())
         {
             "vipctl doctor says more".clone_into(&mut first.remedy);
@@ -153,21 +153,23 @@ impl View<'_> {
 
     #[cfg(test)]
     fn verdict(&self) -> Verdict {
-        self.judgement().verdict
+        self.verdict_details().verdict
     }
 
     /// The judgement about the clients costs less than the whole status.
-    pub(crate) fn judgement(&self) -> Judgement {
+    pub(crate) fn verdict_details(&self) -> VerdictDetails {
         let members = self.members();
-        self.judge(&members, &self.vips(), &self.member_problems(&members))
+        self.judge(&members, &self.vip_routes(), &self.member_problems(&members))
     }
 
     /// Explains a verdict other than `served`.
     pub fn cause_of_verdict(&self) -> String {
         let problems = self.status().problem_details;
-        let first =
-            |kinds: &[Kind]| kinds.iter().find_map(|kind| problems.iter().find(|of| of.kind() == *kind));
-        let cause = first(&[Kind::NotServed, Kind::MaybeNotServed]).or_else(|| first(&doubts::REASONS));
+        let first = |kinds: &[ProblemKind]| {
+            kinds.iter().find_map(|kind| problems.iter().find(|of| of.kind() == *kind))
+        };
+        let cause = first(&[ProblemKind::NotServed, ProblemKind::MaybeNotServed])
+            .or_else(|| first(&doubts::DOUBT_KINDS));
         (cause.or(problems.first())).map_or_else(
             || "no read or report confirms yet where every route leads".to_owned(),
             proto::Problem::statement,
@@ -177,13 +179,17 @@ impl View<'_> {
     /// `problems` are those of the members.
     fn judge(
         &self,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         vips: &[proto::VipRoutes],
         problems: &[proto::Problem],
-    ) -> Judgement {
+    ) -> VerdictDetails {
         // A host outside the cluster receives no reports, so it cannot tell whether clients are served.
-        if self.is_outside() {
-            return Judgement { verdict: Verdict::Unknown, outage: None, failing_members: BTreeSet::new() };
+        if self.is_outside_cluster() {
+            return VerdictDetails {
+                verdict: Verdict::Unknown,
+                outage: None,
+                failing_members: BTreeSet::new(),
+            };
         }
         let routes = self.judge_routes(members, vips, problems);
         let worst = routes.iter().map(|route| route.verdict).max().unwrap_or(Verdict::Unknown);
@@ -191,7 +197,7 @@ impl View<'_> {
         if worst <= Verdict::Unknown
             && let Some(unmanaged) = self.unmanaged_outage(members)
         {
-            return Judgement {
+            return VerdictDetails {
                 verdict: Verdict::ProbablyNotServed,
                 outage: Some(unmanaged),
                 failing_members,
@@ -208,7 +214,7 @@ impl View<'_> {
             Verdict::NotServed if routes.iter().any(|route| route.verdict != worst) => Verdict::PartlyServed,
             _ => worst,
         };
-        Judgement {
+        VerdictDetails {
             verdict,
             outage: self.outage(members, &routes, problems, may_be_outdated),
             failing_members,
@@ -219,7 +225,7 @@ impl View<'_> {
         let d = self.engine;
         let is_moving = d.is_handing_over()
             || d.ledger().claim.as_ref().is_some_and(|claim| !claim.done)
-            || (d.raft().role == Role::Leader && !d.is_owner() && d.nobody_may_own().is_none());
+            || (d.raft().role == RaftRole::Leader && !d.is_owner() && d.why_nobody_may_own().is_none());
         if !self.has_quorum() {
             ClusterState::NoQuorum
         } else if is_moving {
@@ -234,22 +240,22 @@ impl View<'_> {
     }
 
     pub fn has_quorum(&self) -> bool {
-        self.engine.has_quorum(self.now, self.leader_heard)
+        self.engine.has_quorum(self.now, self.last_leader_contact)
     }
 
     /// Returns true if we are receiving reports from member `name`, which shows that its vipd is running. Always true
     /// for the local member.
-    fn reports(&self, name: &str) -> bool {
+    fn is_reporting(&self, name: &str) -> bool {
         let is_heard =
-            self.engine.peers().iter().any(|(peer, report)| peer.as_str() == name && report.reachable);
+            self.engine.peers().iter().any(|(peer, report)| peer.as_str() == name && report.is_reachable);
         is_heard || name == self.config.member.as_str()
     }
 
     /// Returns true if this host has not been added to the cluster yet, or has been removed. Members send no reports to a
     /// non-member, so their silence does not mean that they are down.
-    fn is_outside(&self) -> bool {
+    fn is_outside_cluster(&self) -> bool {
         let raft = self.engine.raft();
-        raft.removed.is_some() || !self.not_taken_in.is_empty() || raft.members().next().is_none()
+        raft.removal_index.is_some() || !self.join_refusal.is_empty() || raft.members().next().is_none()
     }
 
     /// Returns the reason why this member is not in service, or `None` if it is in service. A rolling upgrade or
@@ -257,14 +263,15 @@ impl View<'_> {
     pub fn not_in_service(&self) -> Option<String> {
         let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
         self.engine
-            .not_in_service(self.has_quorum(), self.quarantined)
+            .why_not_in_service(self.has_quorum(), self.is_quarantined)
             .or_else(|| Some(format!("it cannot rebuild its ledger: {}", self.ledger_problem.as_ref()?)))
-            .or_else(|| self.lacks_list())
+            .or_else(|| self.missing_revocation_lists())
             .or_else(cannot_start)
     }
 
-    fn lacks_list(&self) -> Option<String> {
-        let (member, _) = crate::revocations::missing(self.credentials?, self.heard, self.now).next()?;
+    fn missing_revocation_lists(&self) -> Option<String> {
+        let (member, _) =
+            crate::revocations::unfetched_offers(self.credentials?, self.wire_reports, self.now).next()?;
         Some(format!("it has not fetched the revocation lists from {member} yet"))
     }
 
@@ -279,9 +286,9 @@ impl View<'_> {
         self.engine.peers().get(name)?.eni.as_ref().map(ToString::to_string)
     }
 
-    fn waiting(&self, Waits { to, left, reason }: Waits) -> proto::Waiting {
+    fn waiting_move(&self, DelayedMove { to, remaining: left, reason }: DelayedMove) -> proto::Waiting {
         proto::Waiting {
-            remedy: Some(self.end_of_wait(&to)),
+            remedy: Some(self.move_now_command(&to)),
             to: to.to_string(),
             left_ms: millis(left),
             reason,

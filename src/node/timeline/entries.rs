@@ -19,15 +19,15 @@ const ENTRY_OVERHEAD: usize = 16;
 
 /// The order is that of the time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Entry {
+pub(super) struct TimelineRecord {
     pub at: WallMs,
     /// The member that has recorded the entry.
     pub member: Name,
-    pub detail: Detail,
+    pub event: TimelineEvent,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Detail {
+pub(super) enum TimelineEvent {
     /// A part of an outage. A new part begins when the cause or the observer changes.
     Outage {
         verdict: Verdict,
@@ -45,20 +45,20 @@ pub(super) enum Detail {
 }
 
 #[derive(Debug)]
-pub(super) struct Entries {
+pub(super) struct TimelineRecords {
     /// The start of the earliest process whose entries are here.
     start: WallMs,
     /// The entries up to this time have made room for newer ones.
     dropped_until: WallMs,
     /// The value is the end of an outage.
-    all: BTreeMap<Entry, Option<WallMs>>,
+    all: BTreeMap<TimelineRecord, Option<WallMs>>,
     digest: u32,
 }
 
-impl Entries {
+impl TimelineRecords {
     pub(super) fn new(start: WallMs) -> Self {
         let mut entries = Self { start, dropped_until: WallMs(0), all: BTreeMap::new(), digest: 0 };
-        entries.settle();
+        entries.trim_and_rehash();
         entries
     }
 
@@ -67,7 +67,7 @@ impl Entries {
     }
 
     /// Each entry and its end, the oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Entry, Option<WallMs>)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&TimelineRecord, Option<WallMs>)> {
         self.all.iter().map(|(entry, end)| (entry, *end))
     }
 
@@ -76,20 +76,23 @@ impl Entries {
     }
 
     /// Like the next two methods, returns true if anything has changed.
-    pub(super) fn add(&mut self, entry: Entry) -> bool {
+    pub(super) fn add(&mut self, entry: TimelineRecord) -> bool {
         self.all.entry(entry).or_default();
-        self.settle()
+        self.trim_and_rehash()
     }
 
-    pub(super) fn end_outages(&mut self, end_of: impl Fn(&Entry, Option<WallMs>) -> Option<WallMs>) -> bool {
+    pub(super) fn end_outages(
+        &mut self,
+        end_of: impl Fn(&TimelineRecord, Option<WallMs>) -> Option<WallMs>,
+    ) -> bool {
         let mut has_changed = false;
         for (entry, end) in
-            self.all.iter_mut().filter(|(entry, _)| matches!(entry.detail, Detail::Outage { .. }))
+            self.all.iter_mut().filter(|(entry, _)| matches!(entry.event, TimelineEvent::Outage { .. }))
         {
             let earlier = earliest(*end, end_of(entry, *end));
             has_changed |= std::mem::replace(end, earlier) != earlier;
         }
-        has_changed && self.settle()
+        has_changed && self.trim_and_rehash()
     }
 
     pub(super) fn merge(&mut self, theirs: proto::Timeline) -> bool {
@@ -97,14 +100,14 @@ impl Entries {
         self.dropped_until = self.dropped_until.max(WallMs(theirs.dropped_until_ms));
         for wire in theirs.entries {
             let their_end = wire.until_ms.map(WallMs);
-            let Some(entry) = Entry::read(wire) else { continue };
+            let Some(entry) = TimelineRecord::read(wire) else { continue };
             let end = self.all.entry(entry).or_default();
             *end = earliest(*end, their_end);
         }
-        self.settle()
+        self.trim_and_rehash()
     }
 
-    pub(super) fn message(&self) -> proto::Timeline {
+    pub(super) fn to_proto(&self) -> proto::Timeline {
         proto::Timeline {
             start_ms: self.start.0,
             dropped_until_ms: self.dropped_until.0,
@@ -113,7 +116,7 @@ impl Entries {
     }
 
     /// Drops the entries beyond [`BYTES_MAX`], and renews the digest. Returns true if the digest has changed.
-    fn settle(&mut self) -> bool {
+    fn trim_and_rehash(&mut self) -> bool {
         let mut bytes = 0;
         for entry in self.all.keys().rev() {
             bytes += entry.write(None).encoded_len() + ENTRY_OVERHEAD;
@@ -123,7 +126,7 @@ impl Entries {
             }
         }
         self.all.retain(|entry, _| entry.at > self.dropped_until);
-        let digest = crc32fast::hash(&self.message().encode_to_vec());
+        let digest = crc32fast::hash(&self.to_proto().encode_to_vec());
         std::mem::replace(&mut self.digest, digest) != digest
     }
 }
@@ -132,44 +135,46 @@ fn earliest(one: Option<WallMs>, other: Option<WallMs>) -> Option<WallMs> {
     one.into_iter().chain(other).min()
 }
 
-impl Entry {
+impl TimelineRecord {
     /// Truncates the texts, because they come from HAProxy, EC2, operators and other members.
-    pub(super) fn new(at: WallMs, member: Name, mut detail: Detail) -> Self {
+    pub(super) fn new(at: WallMs, member: Name, mut detail: TimelineEvent) -> Self {
         match &mut detail {
-            Detail::Outage { cause: text, .. } | Detail::Reset { why: text, .. } => *text = truncate(text),
-            Detail::Request { operator, command } => {
+            TimelineEvent::Outage { cause: text, .. } | TimelineEvent::Reset { why: text, .. } => {
+                *text = truncate(text)
+            }
+            TimelineEvent::Request { operator, command } => {
                 *operator = truncate(operator);
                 *command = truncate(command);
             }
         }
-        Self { at, member, detail }
+        Self { at, member, event: detail }
     }
 
     fn read(wire: proto::TimelineEntry) -> Option<Self> {
         let detail = match wire.what? {
             timeline_entry::What::Outage(timeline_entry::Outage { verdict, cause, has_majority }) => {
-                Detail::Outage { verdict: verdict.parse().ok()?, cause, has_majority }
+                TimelineEvent::Outage { verdict: verdict.parse().ok()?, cause, has_majority }
             }
             timeline_entry::What::Reset(timeline_entry::Reset { connections, why }) => {
-                Detail::Reset { connections, why }
+                TimelineEvent::Reset { connections, why }
             }
             timeline_entry::What::Request(timeline_entry::Request { operator, command }) => {
-                Detail::Request { operator, command }
+                TimelineEvent::Request { operator, command }
             }
         };
         Some(Self::new(WallMs(wire.at_ms), wire.member.parse().ok()?, detail))
     }
 
     fn write(&self, end: Option<WallMs>) -> proto::TimelineEntry {
-        let detail = match self.detail.clone() {
-            Detail::Outage { verdict, cause, has_majority } => {
+        let detail = match self.event.clone() {
+            TimelineEvent::Outage { verdict, cause, has_majority } => {
                 let verdict = verdict.into_str().to_owned();
                 timeline_entry::What::Outage(timeline_entry::Outage { verdict, cause, has_majority })
             }
-            Detail::Reset { connections, why } => {
+            TimelineEvent::Reset { connections, why } => {
                 timeline_entry::What::Reset(timeline_entry::Reset { connections, why })
             }
-            Detail::Request { operator, command } => {
+            TimelineEvent::Request { operator, command } => {
                 timeline_entry::What::Request(timeline_entry::Request { operator, command })
             }
         };

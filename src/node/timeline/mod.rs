@@ -18,32 +18,32 @@ mod tests;
 
 use tokio::sync::watch;
 
-use self::entries::{Detail, Entries, Entry};
-pub(crate) use self::outages::{Failure, OUTAGE_MIN, Observation, OutageWatch};
+use self::entries::{TimelineEvent, TimelineRecord, TimelineRecords};
+pub(crate) use self::outages::{OUTAGE_MIN, OutageRecorder, ServiceFailure, ServiceObservation};
 use vipd_api::proto;
 use vipd_model::{Name, WallMs};
 use vipd_runtime::clock;
 
 /// This member's copy of the timeline. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Timeline {
+pub struct EventTimeline {
     me: Name,
-    entries: watch::Sender<Entries>,
+    entries: watch::Sender<TimelineRecords>,
 }
 
-impl Timeline {
+impl EventTimeline {
     pub fn new(me: Name) -> Self {
         Self::since(me, clock::wall())
     }
 
     fn since(me: Name, start: WallMs) -> Self {
-        Self { me, entries: watch::Sender::new(Entries::new(start)) }
+        Self { me, entries: watch::Sender::new(TimelineRecords::new(start)) }
     }
 
     pub(crate) fn record_reset(&self, count: usize, why: String) {
         if count > 0 {
             tracing::warn!(count, why, "open connections are reset");
-            self.add(clock::wall(), Detail::Reset { connections: count as u64, why });
+            self.add(clock::wall(), TimelineEvent::Reset { connections: count as u64, why });
         }
     }
 
@@ -55,17 +55,17 @@ impl Timeline {
 
     /// Records that `operator` has given `command` at the time `at`.
     pub(crate) fn record_request(&self, at: WallMs, operator: String, command: String) {
-        self.add(at, Detail::Request { operator, command });
+        self.add(at, TimelineEvent::Request { operator, command });
     }
 
-    fn add(&self, at: WallMs, detail: Detail) -> Entry {
-        let entry = Entry::new(at, self.me.clone(), detail);
+    fn add(&self, at: WallMs, detail: TimelineEvent) -> TimelineRecord {
+        let entry = TimelineRecord::new(at, self.me.clone(), detail);
         self.entries.send_if_modified(|entries| entries.add(entry.clone()));
         entry
     }
 
     /// Ends each outage for which `end_of` returns a time, unless it has ended sooner.
-    fn end_outages(&self, end_of: impl Fn(&Entry, Option<WallMs>) -> Option<WallMs>) {
+    fn end_outages(&self, end_of: impl Fn(&TimelineRecord, Option<WallMs>) -> Option<WallMs>) {
         self.entries.send_if_modified(|entries| entries.end_outages(end_of));
     }
 
@@ -79,8 +79,8 @@ impl Timeline {
         self.entries.send_if_modified(|entries| entries.merge(theirs));
     }
 
-    pub(crate) fn message(&self) -> proto::Timeline {
-        self.entries.borrow().message()
+    pub(crate) fn to_proto(&self) -> proto::Timeline {
+        self.entries.borrow().to_proto()
     }
 
     /// Adds to `history` what has happened after the time `after`, up to `limit` entries of each kind.

@@ -3,9 +3,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::entries::BYTES_MAX;
 use super::*;
-use vipd_api::problem::Kind;
+use vipd_api::problem::ProblemKind;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::Now;
+use vipd_engine::decide::StepTime;
 use vipd_model::Time;
 
 /// The wall clock at the start of each test.
@@ -19,8 +19,8 @@ enum Role {
 }
 
 struct Member {
-    timeline: Timeline,
-    watch: OutageWatch,
+    timeline: EventTimeline,
+    watch: OutageRecorder,
 }
 
 fn wall(second: u64) -> WallMs {
@@ -28,7 +28,10 @@ fn wall(second: u64) -> WallMs {
 }
 
 fn member(name: &str, start: u64) -> Member {
-    Member { timeline: Timeline::since(name.parse().unwrap(), wall(start)), watch: OutageWatch::default() }
+    Member {
+        timeline: EventTimeline::since(name.parse().unwrap(), wall(start)),
+        watch: OutageRecorder::default(),
+    }
 }
 
 impl Member {
@@ -41,9 +44,9 @@ impl Member {
     }
 
     fn looks(&mut self, ms: u64, role: Role, cause: Option<&str>, first_sign: Time) {
-        let failure = cause.map(|cause| Failure {
+        let failure = cause.map(|cause| ServiceFailure {
             verdict: Verdict::NotServed,
-            problem: proto::Problem::new(Kind::NotServed, "down").because(cause),
+            problem: proto::Problem::new(ProblemKind::NotServed, "down").because(cause),
             first_sign,
         });
         let leader = match role {
@@ -51,19 +54,19 @@ impl Member {
             Role::FollowerOf(leader) => leader.parse().ok(),
             Role::Alone => None,
         };
-        let observation = Observation {
+        let observation = ServiceObservation {
             has_majority: role != Role::Alone,
             leader,
             leader_silence: std::time::Duration::ZERO,
             failure,
         };
-        let now = Now { time: Time::from_millis(ms), wall: WallMs(START_MS + ms) };
+        let now = StepTime { time: Time::from_millis(ms), wall: WallMs(START_MS + ms) };
         self.watch.observe(now, observation, &self.timeline);
     }
 
     fn meets(&self, other: &Self) {
-        other.timeline.merge(self.timeline.message());
-        self.timeline.merge(other.timeline.message());
+        other.timeline.merge(self.timeline.to_proto());
+        self.timeline.merge(other.timeline.to_proto());
     }
 
     fn history(&self) -> proto::History {
@@ -234,7 +237,7 @@ fn members_agree_after_any_order_of_exchanges() {
         let oldest = &history.requests.last().unwrap().at;
         assert!(history.known_since.is_some_and(|since| wall(10).rfc3339_ms() < since && since < *oldest));
         let request = proto::ForwardRequest {
-            verb: Some(vipd_raft::Verb::Timeline(a.timeline.message())),
+            verb: Some(vipd_raft::DelegatedCommand::Timeline(a.timeline.to_proto())),
             ..Default::default()
         };
         let bytes = prost::Message::encode_to_vec(&request);

@@ -7,16 +7,17 @@ const ELSEWHERE: &str = "10.0.4.10";
 
 /// Another member's view of az-a, whose process 17 has just answered at `peer`.
 struct Observer {
-    clones: Clones,
-    node: Node,
+    clones: CloneDetector,
+    node: MembershipNode,
     now: Time,
 }
 
 impl Observer {
     fn of(peer: &str) -> Self {
-        let node = Node { name: "az-a".into(), peer: peer.into(), ..Node::default() };
-        let observer = Self { clones: Clones::new(Time::default()), node, now: Time::from_millis(60_000) };
-        observer.clones.note_answer(MEMBER, 17, observer.now);
+        let node = MembershipNode { name: "az-a".into(), peer: peer.into(), ..MembershipNode::default() };
+        let observer =
+            Self { clones: CloneDetector::new(Time::default()), node, now: Time::from_millis(60_000) };
+        observer.clones.note_response(MEMBER, 17, observer.now);
         observer
     }
 
@@ -26,11 +27,11 @@ impl Observer {
     }
 
     fn accepts(&self, request: &proto::ReportRequest, source: &str) -> bool {
-        self.clones.accepts((MEMBER, &self.node), request, source.parse().ok(), self.now)
+        self.clones.accept_report((MEMBER, &self.node), request, source.parse().ok(), self.now)
     }
 
     fn reports_a_clone(&self) -> bool {
-        self.clones.strays(self.now).iter().any(|stray| stray.kind == StrayKind::Clone)
+        self.clones.strays(self.now).iter().any(|stray| stray.kind == StrayHostKind::Clone)
     }
 }
 
@@ -60,20 +61,20 @@ fn a_clone_sharing_the_address_is_reported() {
 fn alternating_reports_reveal_a_rival() {
     let mut observer = Observer::of(PEER);
     // The original host runs on an older copy of the data directory, so it answers no call.
-    observer.clones = Clones::new(Time::default());
+    observer.clones = CloneDetector::new(Time::default());
     let mut kinds_after = |process, source| {
         observer.now = observer.now + STRAY_MEMORY / 3;
         assert_eq!(observer.accepts(&observer.report(process), source), source == HOME);
         observer.clones.strays(observer.now).iter().map(|stray| stray.kind).collect::<Vec<_>>()
     };
     assert_eq!(kinds_after(17, HOME), []);
-    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed]);
-    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed], "the member may have moved");
-    assert_eq!(kinds_after(18, HOME), [StrayKind::Unconfirmed], "the member may have moved back");
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayHostKind::Unconfirmed]);
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayHostKind::Unconfirmed], "the member may have moved");
+    assert_eq!(kinds_after(18, HOME), [StrayHostKind::Unconfirmed], "the member may have moved back");
     for _ in 0..3 {
-        assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Rival]);
+        assert_eq!(kinds_after(42, ELSEWHERE), [StrayHostKind::Rival]);
     }
-    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed], "the original has stopped");
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayHostKind::Unconfirmed], "the original has stopped");
 }
 
 #[test]
@@ -99,12 +100,13 @@ fn a_new_address_is_accepted_after_silence() {
 #[test]
 fn a_restarted_process_is_not_a_clone() {
     let observer = Observer::of(PEER);
-    let restarted = Clones::new(observer.now + Duration::from_millis(1));
+    let restarted = CloneDetector::new(observer.now + Duration::from_millis(1));
     for seconds in [1, 10, 100_000] {
         let sent = observer.now + Duration::from_secs(seconds);
-        let ago = observer.clones.other_answered(MEMBER, restarted.own_process(), sent).unwrap();
-        assert!(!restarted.ran_beside(ago, sent), "after {seconds} s");
+        let ago =
+            observer.clones.time_since_other_responded(MEMBER, restarted.own_process_id(), sent).unwrap();
+        assert!(!restarted.ran_concurrently(ago, sent), "after {seconds} s");
     }
-    assert!(restarted.ran_beside(Duration::from_millis(900), observer.now + Duration::from_secs(2)));
-    assert_eq!(observer.clones.other_answered(MEMBER, 17, observer.now), None);
+    assert!(restarted.ran_concurrently(Duration::from_millis(900), observer.now + Duration::from_secs(2)));
+    assert_eq!(observer.clones.time_since_other_responded(MEMBER, 17, observer.now), None);
 }

@@ -10,8 +10,8 @@ pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId::new_term_index(term, index)
 }
 
-pub(crate) fn node(name: &str) -> Node {
-    Node {
+pub(crate) fn node(name: &str) -> MembershipNode {
+    MembershipNode {
         name: name.to_owned(),
         peer: format!("{name}.example:7400"),
         admin: Some(format!("{name}.example:7401")),
@@ -26,13 +26,13 @@ pub(crate) fn membership() -> Membership {
     Membership::new(vec![[1].into(), [1, u64::MAX].into()], nodes).unwrap()
 }
 
-pub(crate) fn entry(term: u64, index: u64, payload: EntryPayload<Command, Membership>) -> Entry {
-    Entry { log_id: id(term, index), payload }
+pub(crate) fn entry(term: u64, index: u64, payload: EntryPayload<LedgerCommand, Membership>) -> RaftLogEntry {
+    RaftLogEntry { log_id: id(term, index), payload }
 }
 
-pub(crate) fn handover_command(text: &str) -> Command {
+pub(crate) fn handover_command(text: &str) -> LedgerCommand {
     let name = |text: &str| text.parse().expect("a name");
-    Command::Handover {
+    LedgerCommand::Handover {
         from: name("az-a"),
         to: name("az-b"),
         term: Term(3),
@@ -43,8 +43,8 @@ pub(crate) fn handover_command(text: &str) -> Command {
 }
 
 /// Returns a valid log that starts at index 0 and contains every kind of command.
-pub(crate) fn commands() -> Vec<Entry> {
-    use vipd_engine::ledger::{Layout, Phases};
+pub(crate) fn commands() -> Vec<RaftLogEntry> {
+    use vipd_engine::ledger::{MovePhases, ZonalLayout};
     use vipd_model::{Epoch, RouteKey};
     let name = |text: &str| text.parse().expect("a name");
     let route = |table: &str| RouteKey::Overlay {
@@ -52,8 +52,8 @@ pub(crate) fn commands() -> Vec<Entry> {
         vip: "192.168.77.10/32".parse().expect("a VIP"),
     };
     let routes = vec![route("rtb-0a"), route("rtb-0b")];
-    let phases = Phases { detect: Some(312_000), elect: Some(9_000), ..Phases::default() };
-    let claim = |member: &str, at| Command::Claim {
+    let phases = MovePhases { detect: Some(312_000), elect: Some(9_000), ..MovePhases::default() };
+    let claim = |member: &str, at| LedgerCommand::Claim {
         member: name(member),
         term: Term(3),
         at: WallMs(at),
@@ -62,39 +62,39 @@ pub(crate) fn commands() -> Vec<Entry> {
     let resource = |text: &str| text.parse().expect("a resource");
     let zones = [("rtb-0a".parse().expect("a table"), name("eu-west-1a"))].into();
     let all = [
-        Command::Pause { at: WallMs(1) },
-        Command::Resume,
-        Command::Drain { member: name("az-c") },
-        Command::Undrain { member: name("az-c") },
+        LedgerCommand::Pause { at: WallMs(1) },
+        LedgerCommand::Resume,
+        LedgerCommand::Drain { member: name("az-c") },
+        LedgerCommand::Undrain { member: name("az-c") },
         claim("az-b", 4),
-        Command::Intent { epoch: Epoch(4), serial: 1, routes: routes.clone() },
-        Command::Outcome { epoch: Epoch(4), serial: 1, settled: vec![route("rtb-0a")] },
+        LedgerCommand::Intent { epoch: Epoch(4), serial: 1, routes: routes.clone() },
+        LedgerCommand::Outcome { epoch: Epoch(4), serial: 1, settled: vec![route("rtb-0a")] },
         handover_command("asked by an operator"),
-        Command::Recall { term: Term(3), at: WallMs(1) },
+        LedgerCommand::Recall { term: Term(3), at: WallMs(1) },
         claim("az-a", 5),
-        Command::Moved {
+        LedgerCommand::Moved {
             epoch: Epoch(9),
             phases,
             total_us: 352_000,
             in_sync: true,
             request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned()],
         },
-        Command::Calm { epoch: Epoch(9) },
-        Command::AllUpgraded,
-        Command::Assign {
+        LedgerCommand::Calm { epoch: Epoch(9) },
+        LedgerCommand::AllUpgraded,
+        LedgerCommand::Assign {
             epoch: Epoch(9),
             version: 0,
             at: WallMs(6),
-            layout: Some(Layout::new(&zones, &[(resource("rtb-0a"), name("az-b"))].into())),
+            layout: Some(ZonalLayout::new(&zones, &[(resource("rtb-0a"), name("az-b"))].into())),
             elastic_ips: [(resource("eipalloc-0a"), name("az-b"))].into(),
             reasons: [(name("az-a"), "drained".to_owned())].into(),
         },
-        Command::Confirm { version: 13, resources: vec![resource("rtb-0a")] },
+        LedgerCommand::Confirm { version: 13, resources: vec![resource("rtb-0a")] },
     ];
     (0..).zip(all).map(|(index, command)| entry(3, index, EntryPayload::Normal(command))).collect()
 }
 
-pub(crate) fn entries() -> Vec<Entry> {
+pub(crate) fn entries() -> Vec<RaftLogEntry> {
     let handover_command = |text: &str| EntryPayload::Normal(handover_command(text));
     vec![
         entry(3, 8, EntryPayload::Blank),
@@ -113,10 +113,10 @@ pub(crate) fn append() -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-pub(crate) fn push() -> SnapshotPush {
+pub(crate) fn push() -> SnapshotMessage {
     let mut ledger = Ledger::default();
     ledger.apply(9, 3, &handover_command("kept"));
-    SnapshotPush {
+    SnapshotMessage {
         vote: Some(Vote::new_committed(7, 1)),
         meta: SnapshotMeta {
             last_log_id: Some(id(3, 9)),

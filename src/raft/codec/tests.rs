@@ -18,7 +18,7 @@ fn the_longest_claim_fits_into_an_entry() {
     let vip: vipd_model::Vip = "fd00:1111:2222:3333:4444:5555:6666:7777/128".parse().unwrap();
     let route =
         |n: usize| vipd_model::RouteKey::Overlay { table: format!("rtb-{n:017x}").parse().unwrap(), vip };
-    let claim = |n: usize| Command::Claim {
+    let claim = |n: usize| LedgerCommand::Claim {
         member: "m".repeat(63).parse().unwrap(),
         term: Term(u64::MAX),
         at: WallMs(u64::MAX),
@@ -42,17 +42,17 @@ fn an_old_node_gets_default_values() {
     // These bytes contain only fields 1 and 2.
     let bytes = b"\x0a\x04az-a\x12\x09az-a:7400";
     assert_eq!(old.encode_to_vec(), bytes);
-    let node = Node::from_proto(proto::RaftNode::decode(&bytes[..]).unwrap()).unwrap();
+    let node = MembershipNode::from_proto(proto::RaftNode::decode(&bytes[..]).unwrap()).unwrap();
     let member = node.member().unwrap();
     assert_eq!((member.priority, member.witness, member.admin), (100, false, None));
     let json = r#"{"name":"az-a","peer":"az-a:7400"}"#;
-    assert_eq!(serde_json::from_str::<Node>(json).unwrap(), node);
+    assert_eq!(serde_json::from_str::<MembershipNode>(json).unwrap(), node);
 }
 
 /// Asserts that `value` is unchanged after it is encoded to protobuf bytes and decoded again.
 fn round_trip<T>(value: T)
 where
-    T: Wire + Debug,
+    T: ProtoConvertible + Debug,
     T::Message: Message + Default,
 {
     let bytes = value.to_proto().unwrap().encode_to_vec();
@@ -72,17 +72,17 @@ fn responses_refer_only_to_sent_entries() {
     let request = append();
     let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
     let heartbeat = AppendEntriesRequest { entries: vec![], ..append() };
-    assert_eq!(AppendAnswer::Success.into_result(&request).unwrap(), Ok(last));
-    assert_eq!(AppendAnswer::Success.into_result(&heartbeat).unwrap(), Ok(previous));
-    assert_eq!(AppendAnswer::PartialSuccess(last).into_result(&request).unwrap(), Ok(last));
-    assert_eq!(AppendAnswer::PartialSuccess(previous).into_result(&request).unwrap(), Ok(previous));
-    assert!(AppendAnswer::PartialSuccess(last).into_result(&heartbeat).is_err());
+    assert_eq!(AppendOutcome::Success.into_result(&request).unwrap(), Ok(last));
+    assert_eq!(AppendOutcome::Success.into_result(&heartbeat).unwrap(), Ok(previous));
+    assert_eq!(AppendOutcome::PartialSuccess(last).into_result(&request).unwrap(), Ok(last));
+    assert_eq!(AppendOutcome::PartialSuccess(previous).into_result(&request).unwrap(), Ok(previous));
+    assert!(AppendOutcome::PartialSuccess(last).into_result(&heartbeat).is_err());
 
     let conflict = AppendError::Conflict { log_id: previous.unwrap(), hint: None };
-    assert_eq!(AppendAnswer::Conflict.into_result(&request).unwrap(), Err(conflict));
+    assert_eq!(AppendOutcome::Conflict.into_result(&request).unwrap(), Err(conflict));
     // openraft would panic on a conflict with the empty log.
     let first_heartbeat = AppendEntriesRequest { prev_log_id: None, ..heartbeat };
-    assert!(AppendAnswer::Conflict.into_result(&first_heartbeat).is_err());
+    assert!(AppendOutcome::Conflict.into_result(&first_heartbeat).is_err());
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn the_samples_cover_every_command() {
         }
     }
     // serde lists all variants, each in backticks, when it refuses an unknown one.
-    let error = serde_json::from_str::<Command>(r#"{"type":"?"}"#).unwrap_err().to_string();
+    let error = serde_json::from_str::<LedgerCommand>(r#"{"type":"?"}"#).unwrap_err().to_string();
     let (_, variants) = error.split_once("expected one of").unwrap();
     let all: BTreeSet<String> = variants.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     assert_eq!(sampled, all, "add the missing command to `samples::commands`");
@@ -120,25 +120,25 @@ fn every_value_survives_a_round_trip() {
     };
     round_trip(beginning);
     round_trip(AppendEntriesRequest { entries: vec![], ..append() });
-    round_trip(AppendAnswer::Success);
-    round_trip(AppendAnswer::PartialSuccess(None));
-    round_trip(AppendAnswer::PartialSuccess(Some(id(1, 2))));
-    round_trip(AppendAnswer::Conflict);
-    round_trip(AppendAnswer::HigherVote(Vote::new(9, 2)));
+    round_trip(AppendOutcome::Success);
+    round_trip(AppendOutcome::PartialSuccess(None));
+    round_trip(AppendOutcome::PartialSuccess(Some(id(1, 2))));
+    round_trip(AppendOutcome::Conflict);
+    round_trip(AppendOutcome::HigherVote(Vote::new(9, 2)));
     round_trip(VoteRequest { leadership_transfer_from: None, ..vote_request() });
     round_trip(VoteRequest { last_log_id: None, leadership_transfer_from: None, ..vote_request() });
     round_trip(VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true));
     round_trip(VoteResponse::<TypeConfig>::new(Vote::new(8, 2), None, false));
     round_trip(push());
     let empty = SnapshotMeta::default();
-    round_trip(SnapshotPush { vote: None, meta: empty, ..push() });
+    round_trip(SnapshotMessage { vote: None, meta: empty, ..push() });
     round_trip(SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1)));
     round_trip(transfer());
-    round_trip(TransferAnswer::Accepted);
-    round_trip(TransferAnswer::Refused("the log is behind".to_owned()));
+    round_trip(TransferAcceptance::Accepted);
+    round_trip(TransferAcceptance::Refused("the log is behind".to_owned()));
 }
 
-fn decode_error<T: Wire + Debug>(message: T::Message) -> String {
+fn decode_error<T: ProtoConvertible + Debug>(message: T::Message) -> String {
     T::from_proto(message).expect_err("refused").to_string()
 }
 
@@ -181,14 +181,14 @@ fn invalid_messages_are_refused() {
 
     let whole = push().to_proto().unwrap();
     let garbled = proto::SnapshotRequest { data: b"{".to_vec(), ..whole.clone() };
-    assert!(decode_error::<SnapshotPush>(garbled).contains("not a ledger"));
+    assert!(decode_error::<SnapshotMessage>(garbled).contains("not a ledger"));
     let huge = proto::SnapshotRequest { data: vec![b' '; MAX_SNAPSHOT_BYTES + 1], ..whole.clone() };
-    assert!(decode_error::<SnapshotPush>(huge).contains("more than 2097152"));
+    assert!(decode_error::<SnapshotMessage>(huge).contains("more than 2097152"));
     let nowhere = proto::SnapshotRequest { membership_log_id: None, ..whole.clone() };
-    assert!(decode_error::<SnapshotPush>(nowhere).contains("do not go together"));
+    assert!(decode_error::<SnapshotMessage>(nowhere).contains("do not go together"));
     let nobodys = proto::SnapshotRequest { vote: None, ..whole };
-    assert!(SnapshotPush::from_leader(nobodys.clone()).is_err());
-    assert!(SnapshotPush::from_proto(nobodys).is_ok());
+    assert!(SnapshotMessage::from_leader(nobodys.clone()).is_err());
+    assert!(SnapshotMessage::from_proto(nobodys).is_ok());
     let follower = proto::RaftVote { term: 7, voted_for: 1, committed: false };
     let forged = proto::TransferRequest { from_leader: Some(follower), ..Default::default() };
     assert!(decode_error::<TransferLeaderRequest<TypeConfig>>(forged).contains("wrong kind"));
@@ -196,22 +196,22 @@ fn invalid_messages_are_refused() {
 
 /// Returns the largest ledger that correct members can produce.
 fn largest_ledger() -> Ledger {
-    use vipd_engine::ledger::{Kind, Move, Phases};
+    use vipd_engine::ledger::{MoveKind, MovePhases, MoveRecord};
     use vipd_model::{Epoch, RouteKey};
     let name = |i: usize| -> vipd_model::Name { format!("{i:063}").parse().unwrap() };
     let us = Some(u64::MAX);
-    let a_move = |i: usize| Move {
-        stored_cause: Some(vipd_engine::ledger::Cause::Membership),
-        kind: Kind::Switchover,
+    let a_move = |i: usize| MoveRecord {
+        stored_cause: Some(vipd_engine::ledger::SwitchoverCause::Membership),
+        kind: MoveKind::Switchover,
         from: Some(name(i)),
         to: name(i),
-        term: Term(MAX_NUMBER),
-        epoch: Epoch(MAX_NUMBER),
+        term: Term(MAX_TERM_OR_INDEX),
+        epoch: Epoch(MAX_TERM_OR_INDEX),
         reason: "az-b, \"az-c\" [az-d]".repeat(15),
         at: WallMs(u64::MAX),
         total_us: us,
         in_sync: true,
-        phases: Phases { detect: us, elect: us, claim: us, address: us, route: us, verify: us },
+        phases: MovePhases { detect: us, elect: us, claim: us, address: us, route: us, verify: us },
         request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); REQUEST_IDS_KEPT],
     };
     let vip = "192.168.77.10/32".parse().unwrap();
@@ -233,27 +233,27 @@ fn largest_ledger() -> Ledger {
 }
 
 fn largest_assignment() -> vipd_engine::ledger::Assignment {
-    use vipd_model::{Epoch, Name, Resource, RouteTableId};
+    use vipd_model::{Epoch, Name, RouteResource, RouteTableId};
     let name = |i: usize| -> Name { format!("{:063}", i % 7).parse().unwrap() };
     let table = |i: usize| -> RouteTableId { format!("rtb-{i:017x}").parse().unwrap() };
     let tables = || 0..vipd_model::route::ROUTES_MAX;
     let reassignment = |i| vipd_engine::ledger::Reassignment {
         from: name(i),
         to: name(i),
-        resources: (0..8).map(|i| Resource::Table(table(i))).collect(),
+        resources: (0..8).map(|i| RouteResource::Table(table(i))).collect(),
         count: usize::MAX,
         reason: "x".repeat(200),
-        term: Term(MAX_NUMBER),
-        epoch: Epoch(MAX_NUMBER),
-        version: MAX_NUMBER,
+        term: Term(MAX_TERM_OR_INDEX),
+        epoch: Epoch(MAX_TERM_OR_INDEX),
+        version: MAX_TERM_OR_INDEX,
         at: WallMs(u64::MAX),
     };
     vipd_engine::ledger::Assignment {
-        version: MAX_NUMBER,
+        version: MAX_TERM_OR_INDEX,
         is_zonal: true,
         zones: tables().map(|i| (table(i), name(i))).collect(),
-        assignees: tables().map(|i| (Resource::Table(table(i)), name(i))).collect(),
-        unconfirmed: tables().map(|i| (Resource::Table(table(i)), (0..6).map(name).collect())).collect(),
+        assignees: tables().map(|i| (RouteResource::Table(table(i)), name(i))).collect(),
+        unconfirmed: tables().map(|i| (RouteResource::Table(table(i)), (0..6).map(name).collect())).collect(),
         ended: None,
         history: (0..128).map(reassignment).collect(),
     }
@@ -262,13 +262,13 @@ fn largest_assignment() -> vipd_engine::ledger::Assignment {
 #[test]
 fn the_largest_assignment_fits_into_an_entry() {
     let full = largest_assignment();
-    let command = Command::Assign {
+    let command = LedgerCommand::Assign {
         elastic_ips: Default::default(),
-        epoch: vipd_model::Epoch(MAX_NUMBER),
-        version: MAX_NUMBER,
+        epoch: vipd_model::Epoch(MAX_TERM_OR_INDEX),
+        version: MAX_TERM_OR_INDEX,
         at: WallMs(u64::MAX),
         reasons: full.assignees.values().map(|name| (name.clone(), "x".repeat(200))).collect(),
-        layout: Some(vipd_engine::ledger::Layout::new(&full.zones, &full.assignees)),
+        layout: Some(vipd_engine::ledger::ZonalLayout::new(&full.zones, &full.assignees)),
     };
     assert!(serde_json::to_vec(&command).unwrap().len() <= MAX_COMMAND_BYTES);
 }
@@ -276,7 +276,8 @@ fn the_largest_assignment_fits_into_an_entry() {
 #[test]
 fn fault_66_an_oversized_ledger_is_refused() {
     let sent = |data: Vec<u8>| {
-        let taken = SnapshotPush::from_leader(proto::SnapshotRequest { data, ..push().to_proto().unwrap() });
+        let taken =
+            SnapshotMessage::from_leader(proto::SnapshotRequest { data, ..push().to_proto().unwrap() });
         taken.map(drop).map_err(|error| error.to_string())
     };
     let of = |ledger: &Ledger| sent(serde_json::to_vec(ledger).unwrap());
@@ -315,7 +316,7 @@ fn fault_66_an_oversized_ledger_is_refused() {
     let drained = serde_json::to_vec(&Ledger { drained: many, ..Ledger::default() }).unwrap();
     assert!(sent(drained.clone()).is_err());
     let kept = proto::SnapshotRequest { data: drained, ..push().to_proto().unwrap() };
-    assert!(SnapshotPush::from_proto(kept).is_ok());
+    assert!(SnapshotMessage::from_proto(kept).is_ok());
 }
 
 #[test]
@@ -357,29 +358,29 @@ fn invalid_memberships_are_refused() {
     // A membership without any configuration is refused, because every set of members would be a quorum.
     let payload = Some(proto::entry::Payload::Membership(of(vec![], 0)));
     let log_id = Some(proto::LogId::default());
-    assert!(decode_error::<Entry>(proto::Entry { log_id, payload }).contains("without voters"));
+    assert!(decode_error::<RaftLogEntry>(proto::Entry { log_id, payload }).contains("without voters"));
 }
 
 #[test]
 fn an_oversized_command_is_refused() {
     let fits = handover_command(&"x".repeat(MAX_COMMAND_BYTES - 120));
-    assert!(command_bytes(&fits).is_ok());
+    assert!(encode_command(&fits).is_ok());
     let long = handover_command(&"x".repeat(MAX_COMMAND_BYTES));
-    assert_matches!(command_bytes(&long), Err(CodecError::TooLong { .. }));
+    assert_matches!(encode_command(&long), Err(CodecError::TooLong { .. }));
     assert!(entry(1, 1, EntryPayload::Normal(long)).to_proto().is_err());
     // The longest `Moved` command must fit. It has 64 request ids of 64 bytes each.
     let ids = vec!["r".repeat(64); vipd_engine::ledger::REQUEST_IDS_KEPT];
-    let phases = vipd_engine::ledger::Phases { detect: Some(u64::MAX), ..Default::default() };
-    let epoch = vipd_model::Epoch(MAX_NUMBER);
-    let moved = Command::Moved { epoch, phases, total_us: u64::MAX, in_sync: true, request_ids: ids };
-    assert!(command_bytes(&moved).is_ok());
+    let phases = vipd_engine::ledger::MovePhases { detect: Some(u64::MAX), ..Default::default() };
+    let epoch = vipd_model::Epoch(MAX_TERM_OR_INDEX);
+    let moved = LedgerCommand::Moved { epoch, phases, total_us: u64::MAX, in_sync: true, request_ids: ids };
+    assert!(encode_command(&moved).is_ok());
 }
 
 /// Decodes random bytes, and copies of `good` with bytes changed, cut off or repeated. Returns how many inputs both
 /// prost and the codec accepted.
 fn count_accepted_mutations<T>(random: &mut StdRng, good: &T) -> usize
 where
-    T: Wire,
+    T: ProtoConvertible,
     T::Message: Message + Default,
 {
     let good = good.to_proto().unwrap().encode_to_vec();
@@ -422,13 +423,13 @@ fn fault_68_random_bytes_never_panic() {
         count_accepted_mutations(r, &entries()[1]),
         count_accepted_mutations(r, &entries()[2]),
         count_accepted_mutations(r, &append()),
-        count_accepted_mutations(r, &AppendAnswer::PartialSuccess(Some(id(1, 2)))),
+        count_accepted_mutations(r, &AppendOutcome::PartialSuccess(Some(id(1, 2)))),
         count_accepted_mutations(r, &vote_request()),
         count_accepted_mutations(r, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true)),
         count_accepted_mutations(r, &push()),
         count_accepted_mutations(r, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1))),
         count_accepted_mutations(r, &transfer()),
-        count_accepted_mutations(r, &TransferAnswer::Refused("busy".to_owned())),
+        count_accepted_mutations(r, &TransferAcceptance::Refused("busy".to_owned())),
     ];
     // Each kind of message had both accepted and refused inputs.
     assert!(accepted.iter().all(|n| (100..20_000).contains(n)), "{accepted:?}");

@@ -8,7 +8,7 @@ use vipd_model::{Term, WallMs};
 fn envelope() -> proto::Envelope {
     proto::Envelope {
         cluster: "edge".into(),
-        group: GroupId(7).to_bytes(),
+        group: ClusterId(7).to_bytes(),
         from: 1,
         to: 3,
         saved: 812,
@@ -48,7 +48,7 @@ fn with_selector(which: u8, message: &impl Message) -> Vec<u8> {
     [&[which], message.encode_to_vec().as_slice()].concat()
 }
 
-fn encode_seed<T: Wire>(which: u8, value: &T) -> Vec<u8>
+fn encode_seed<T: ProtoConvertible>(which: u8, value: &T) -> Vec<u8>
 where
     T::Message: Message,
 {
@@ -59,21 +59,21 @@ fn raft_seeds() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("append", encode_seed(0, &append())),
         ("heartbeat", encode_seed(0, &AppendEntriesRequest { entries: vec![], ..append() })),
-        ("append-done", encode_seed(1, &AppendAnswer::Success)),
-        ("append-partial", encode_seed(1, &AppendAnswer::PartialSuccess(Some(id(1, 2))))),
-        ("append-higher-vote", encode_seed(1, &AppendAnswer::HigherVote(Vote::new(9, 2)))),
+        ("append-done", encode_seed(1, &AppendOutcome::Success)),
+        ("append-partial", encode_seed(1, &AppendOutcome::PartialSuccess(Some(id(1, 2))))),
+        ("append-higher-vote", encode_seed(1, &AppendOutcome::HigherVote(Vote::new(9, 2)))),
         ("vote", encode_seed(2, &vote_request())),
         ("voted", encode_seed(3, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true))),
         ("snapshot", encode_seed(4, &push())),
         ("snapshot-done", encode_seed(5, &SnapshotResponse::<TypeConfig>::new(Vote::new_committed(7, 1)))),
         ("transfer", encode_seed(6, &transfer())),
-        ("transfer-refused", encode_seed(7, &TransferAnswer::Refused("the log is behind".to_owned()))),
+        ("transfer-refused", encode_seed(7, &TransferAcceptance::Refused("the log is behind".to_owned()))),
     ]
 }
 
 fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
     use proto::forward_request::Verb;
-    let (cluster, group) = ("edge".to_owned(), GroupId(7).to_bytes());
+    let (cluster, group) = ("edge".to_owned(), ClusterId(7).to_bytes());
     let hello = proto::HelloRequest { cluster: cluster.clone(), member: "az-a".into(), incarnation: 1 };
     let answer = proto::HelloResponse {
         cluster: cluster.clone(),
@@ -150,11 +150,11 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
             ledger.apply(entry.log_id.index, entry.log_id.leader_id.term, &command);
         }
     }
-    let full = SnapshotPush { data: serde_json::to_vec(&ledger).expect("a ledger"), ..push() };
+    let full = SnapshotMessage { data: serde_json::to_vec(&ledger).expect("a ledger"), ..push() };
     seeds.push(("snapshot", "sent", encode_seed(0, &full)));
-    seeds.push(("snapshot", "kept", encode_seed(1, &SnapshotPush { vote: None, ..full })));
+    seeds.push(("snapshot", "kept", encode_seed(1, &SnapshotMessage { vote: None, ..full })));
     let founding = br#"{"group":7,"members":{"1":"az-a","3":"az-b"}}"#;
-    assert!(serde_json::from_slice::<Founding>(founding).is_ok());
+    assert!(serde_json::from_slice::<FoundingRecord>(founding).is_ok());
     let founding = [&[2], founding.as_slice()].concat();
     seeds.push(("snapshot", "founding", founding));
     assert!(ledger.claim.is_some_and(|c| c.term == Term(3) && c.at == WallMs(5)));

@@ -12,64 +12,64 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The buffer limit. Once this many bytes are buffered, for example during a snapshot, they are sent without delay.
-const KEPT_MAX: usize = 64 * 1024;
+const BUFFER_MAX_BYTES: usize = 64 * 1024;
 
 /// A connection that buffers writes, and yields once to the runtime before it flushes them.
 #[derive(Debug)]
-pub(super) struct Corked<W> {
-    wire: W,
-    kept: BytesMut,
-    waited: bool,
+pub(super) struct CorkedStream<W> {
+    stream: W,
+    buffer: BytesMut,
+    has_yielded: bool,
 }
 
-impl<W: AsyncWrite + Unpin> Corked<W> {
+impl<W: AsyncWrite + Unpin> CorkedStream<W> {
     pub(super) fn new(wire: W) -> Self {
-        Self { wire, kept: BytesMut::new(), waited: false }
+        Self { stream: wire, buffer: BytesMut::new(), has_yielded: false }
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.kept.is_empty() {
-            match ready!(Pin::new(&mut self.wire).poll_write(cx, &self.kept))? {
+        while !self.buffer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                sent => self.kept.advance(sent),
+                sent => self.buffer.advance(sent),
             }
         }
-        self.waited = false;
+        self.has_yielded = false;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<W: AsyncRead + Unpin> AsyncRead for Corked<W> {
+impl<W: AsyncRead + Unpin> AsyncRead for CorkedStream<W> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_read(cx, into)
+        Pin::new(&mut self.stream).poll_read(cx, into)
     }
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for Corked<W> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for CorkedStream<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.kept.len() >= KEPT_MAX {
+        if self.buffer.len() >= BUFFER_MAX_BYTES {
             ready!(self.poll_send(cx))?;
         }
-        self.kept.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.kept.is_empty() && !std::mem::replace(&mut self.waited, true) {
+        if !self.buffer.is_empty() && !std::mem::replace(&mut self.has_yielded, true) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         ready!(self.poll_send(cx))?;
-        Pin::new(&mut self.wire).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(cx))?;
-        Pin::new(&mut self.wire).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pending_flush_includes_later_writes() {
-        let mut corked = Corked::new(Packets::default());
+        let mut corked = CorkedStream::new(Packets::default());
         corked.write_all(b"head").await.unwrap();
         let mut body = Some(b"body");
         poll_fn(|cx| {
@@ -121,17 +121,17 @@ mod tests {
         .unwrap();
         corked.write_all(b"alone").await.unwrap();
         corked.flush().await.unwrap();
-        assert_eq!(corked.wire.0, [b"headbody".to_vec(), b"alone".to_vec()]);
+        assert_eq!(corked.stream.0, [b"headbody".to_vec(), b"alone".to_vec()]);
     }
 
     #[tokio::test]
     async fn the_buffer_is_bounded() {
-        let mut corked = Corked::new(Packets::default());
+        let mut corked = CorkedStream::new(Packets::default());
         for _ in 0..100 {
             corked.write_all(&[7; 16 * 1024]).await.unwrap();
-            assert!(corked.kept.len() <= KEPT_MAX + 16 * 1024);
+            assert!(corked.buffer.len() <= BUFFER_MAX_BYTES + 16 * 1024);
         }
         corked.shutdown().await.unwrap();
-        assert_eq!(corked.wire.0.concat(), [7; 1_638_400]);
+        assert_eq!(corked.stream.0.concat(), [7; 1_638_400]);
     }
 }

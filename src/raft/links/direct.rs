@@ -1,5 +1,5 @@
 //! Calls between virtual members. The simulated network passes messages without serializing them, because HTTP and gRPC
-//! framing would take most of the simulation's time. A [`Port`] can still pass each message through the production
+//! framing would take most of the simulation's time. A [`SimulatedPeerPort`] can still pass each message through the production
 //! codec.
 
 use std::sync::Arc;
@@ -9,36 +9,36 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::MESSAGE_MAX;
-use crate::{PeerService, Starting};
+use crate::{PeerService, StartingConsensus};
 use vipd_api::proto;
 use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::peer_server::{Peer as _, PeerServer};
-use vipd_transport::tls::Principal;
+use vipd_transport::tls::CallerPrincipal;
 
 /// The simulated transport to one address. It delivers a request and returns the response.
-pub trait Exchange: Send + Sync + 'static {
+pub trait SimulatedPeerTransport: Send + Sync + 'static {
     fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>>;
 }
 
 /// The simulation's replacement for [`PeerClient`], with the same methods.
 #[derive(Clone)]
-pub struct Client(pub Arc<dyn Exchange>);
+pub struct SimulatedPeerClient(pub Arc<dyn SimulatedPeerTransport>);
 
 /// The peer port of a virtual member.
-pub struct Port {
+pub struct SimulatedPeerPort {
     service: PeerService,
     /// `service` wrapped in a gRPC server. If set, each message is encoded and decoded as in production.
     server: Option<PeerServer<PeerService>>,
 }
 
-impl Port {
+impl SimulatedPeerPort {
     /// Creates a port that passes each message directly to the service, without encoding it.
-    pub fn plain<S>(starting: &Starting<S>) -> Self {
+    pub fn without_codec<S>(starting: &StartingConsensus<S>) -> Self {
         Self { service: PeerService(Arc::clone(&starting.shared)), server: None }
     }
 
     /// Makes this port pass all messages through `server`, so that they are encoded and decoded as in production.
-    pub fn behind(self, server: PeerServer<PeerService>) -> Self {
+    pub fn with_codec(self, server: PeerServer<PeerService>) -> Self {
         Self { server: Some(server), ..self }
     }
 
@@ -82,7 +82,7 @@ macro_rules! methods {
             }
         }
 
-        impl Client {
+        impl SimulatedPeerClient {
             $(pub async fn $method(
                 &mut self,
                 request: proto::$request,
@@ -94,9 +94,9 @@ macro_rules! methods {
             })*
         }
 
-        impl Port {
+        impl SimulatedPeerPort {
             /// Answers a request from `sender`.
-            pub async fn serve(&self, sender: Principal, request: Request) -> Result<Response, Status> {
+            pub async fn serve(&self, sender: CallerPrincipal, request: Request) -> Result<Response, Status> {
                 match request {
                     $(Request::$variant(message) => {
                         let response = {

@@ -27,15 +27,18 @@ async fn silent_server() -> (SocketAddr, Arc<AtomicUsize>) {
     (address, accepted)
 }
 
-async fn hello(links: &Links, address: &str) -> Result<vipd_api::proto::HelloResponse, CallError> {
+async fn hello(
+    links: &PeerConnectionPool,
+    address: &str,
+) -> Result<vipd_api::proto::HelloResponse, PeerCallError> {
     hello_within(links, address, Duration::from_millis(100)).await
 }
 
 async fn hello_within(
-    links: &Links,
+    links: &PeerConnectionPool,
     address: &str,
     deadline: Duration,
-) -> Result<vipd_api::proto::HelloResponse, CallError> {
+) -> Result<vipd_api::proto::HelloResponse, PeerCallError> {
     links.call("az-b", address, deadline, |mut c| async move { c.hello(HelloRequest::default()).await }).await
 }
 
@@ -44,11 +47,15 @@ async fn fault_31_a_half_open_connection_is_replaced() {
     let (address, accepted) = silent_server().await;
     let (address, links) = (
         address.to_string(),
-        Links::new(Arc::new(GrpcDialer::new(Transport::Insecure)), HelloRequest::default(), Renewal::USUAL),
+        PeerConnectionPool::new(
+            Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
+            HelloRequest::default(),
+            ConnectionRenewalAges::DEFAULT,
+        ),
     );
     let began = clock::now();
     while accepted.load(Ordering::SeqCst) < 2 {
-        assert_matches!(hello(&links, &address).await, Err(CallError::Timeout(_)));
+        assert_matches!(hello(&links, &address).await, Err(PeerCallError::Timeout(_)));
         let waited = clock::now().since(began);
         assert!(waited < Duration::from_secs(10), "not replaced after {waited:?}");
     }
@@ -64,8 +71,8 @@ const CONNECT_DELAY: Duration = Duration::from_secs(1);
 
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Dial for SlowDialer {
-    fn dial(&self, _: &str, address: &str) -> Result<Carrier, CallError> {
+impl PeerDialer for SlowDialer {
+    fn dial(&self, _: &str, address: &str) -> Result<GrpcChannel, PeerCallError> {
         let (address, count) = (address.to_owned(), Arc::clone(&self.0));
         let connect = tower::service_fn(move |_| {
             let (address, count) = (address.clone(), Arc::clone(&count));
@@ -82,7 +89,12 @@ impl Dial for SlowDialer {
         Ok(BoxCloneSyncService::new(tower::ServiceExt::map_err(channel, failed)))
     }
 
-    fn lifeline(&self, _: &str, _: &str, _: Vec<u8>) -> BoxFuture<'static, Result<Held, CallError>> {
+    fn lifeline(
+        &self,
+        _: &str,
+        _: &str,
+        _: Vec<u8>,
+    ) -> BoxFuture<'static, Result<OpenLifeline, PeerCallError>> {
         unreachable!("the test opens no lifeline")
     }
 }
@@ -92,7 +104,7 @@ fn greeting() -> HelloRequest {
 }
 
 async fn serve(
-    starting: &crate::Starting<crate::store::Store>,
+    starting: &crate::StartingConsensus<crate::store::RaftStore>,
     mut server: tonic::transport::Server,
 ) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -101,7 +113,7 @@ async fn serve(
     let known = tonic::service::interceptor::InterceptedService::new(
         starting.service(),
         |mut request: tonic::Request<()>| {
-            request.extensions_mut().insert(vipd_transport::tls::Principal::Unproven);
+            request.extensions_mut().insert(vipd_transport::tls::CallerPrincipal::Unproven);
             Ok(request)
         },
     );
@@ -112,22 +124,25 @@ async fn serve(
 #[tokio::test]
 async fn renewing_a_connection_delays_no_call() {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let (starting, _dir) = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let (starting, _dir) =
+        crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
     let server = tonic::transport::Server::builder().max_connection_age(Duration::from_secs(3));
     let address = serve(&starting, server).await.to_string();
 
     let connected = Arc::new(AtomicUsize::new(0));
-    let renewal = Renewal { calls: Duration::from_millis(500), ..Renewal::USUAL };
-    let links = Links::new(Arc::new(SlowDialer(Arc::clone(&connected))), greeting(), renewal);
+    let renewal =
+        ConnectionRenewalAges { grpc: Duration::from_millis(500), ..ConnectionRenewalAges::DEFAULT };
+    let links = PeerConnectionPool::new(Arc::new(SlowDialer(Arc::clone(&connected))), greeting(), renewal);
     let until = clock::now() + Duration::from_secs(20);
-    while !matches!(hello_within(&links, &address, CALL_TIMEOUT).await, Ok(_) | Err(CallError::Status(_))) {
+    while !matches!(hello_within(&links, &address, CALL_TIMEOUT).await, Ok(_) | Err(PeerCallError::Status(_)))
+    {
         assert!(clock::now() < until, "the first connection");
     }
     let mut calls = 0;
     while connected.load(Ordering::SeqCst) < 5 {
         assert!(clock::now() < until, "{} connections", connected.load(Ordering::SeqCst));
         let answer = hello_within(&links, &address, CALL_TIMEOUT).await;
-        assert_matches!(answer, Ok(_) | Err(CallError::Status(_)), "call {calls}");
+        assert_matches!(answer, Ok(_) | Err(PeerCallError::Status(_)), "call {calls}");
         calls += 1;
     }
 }
@@ -135,10 +150,15 @@ async fn renewing_a_connection_delays_no_call() {
 #[tokio::test]
 async fn a_new_certificate_renews_the_connection_once() {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let (starting, _dir) = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let (starting, _dir) =
+        crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
     let address = serve(&starting, tonic::transport::Server::builder()).await.to_string();
     let connected = Arc::new(AtomicUsize::new(0));
-    let links = Links::new(Arc::new(SlowDialer(Arc::clone(&connected))), greeting(), Renewal::USUAL);
+    let links = PeerConnectionPool::new(
+        Arc::new(SlowDialer(Arc::clone(&connected))),
+        greeting(),
+        ConnectionRenewalAges::DEFAULT,
+    );
     let call =
         |deadline| links.call("az-b", &address, deadline, |mut c| async move { c.hello(greeting()).await });
     call(TEST_TIMEOUT).await.unwrap();
@@ -157,7 +177,7 @@ async fn a_new_certificate_renews_the_connection_once() {
 /// alive.
 async fn single_connection_proxy() -> (String, tokio::sync::oneshot::Receiver<()>, impl Sized) {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let member = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let member = crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
     let server = serve(&member.0, tonic::transport::Server::builder()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -184,10 +204,13 @@ const NEVER: Duration = Duration::from_hours(1);
 #[tokio::test]
 async fn an_old_connection_closes_without_a_replacement() {
     let (address, end, _member) = single_connection_proxy().await;
-    let renewal =
-        Renewal { calls: Duration::from_millis(200), ends: Duration::from_millis(600), ..Renewal::USUAL };
-    let dial = Arc::new(GrpcDialer::closing(Transport::Insecure, NEVER));
-    let links = Links::new(dial, greeting(), renewal);
+    let renewal = ConnectionRenewalAges {
+        grpc: Duration::from_millis(200),
+        max_age: Duration::from_millis(600),
+        ..ConnectionRenewalAges::DEFAULT
+    };
+    let dial = Arc::new(GrpcDialer::with_closing_age(ClusterTransport::Insecure, NEVER));
+    let links = PeerConnectionPool::new(dial, greeting(), renewal);
     let call =
         || links.call("az-b", &address, TEST_TIMEOUT, |mut c| async move { c.hello(greeting()).await });
     let began = clock::now();
@@ -196,15 +219,15 @@ async fn an_old_connection_closes_without_a_replacement() {
         assert!(clock::now().since(began) < TEST_TIMEOUT, "the old connection is still in use");
     }
     let held = clock::now().since(began);
-    assert!(held >= renewal.ends, "the connection was dropped before its maximum age: {held:?}");
+    assert!(held >= renewal.max_age, "the connection was dropped before its maximum age: {held:?}");
     let _ = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the client closes the connection");
 }
 
 #[tokio::test]
 async fn an_idle_connection_closes_at_maximum_age() {
     let (address, end, _member) = single_connection_proxy().await;
-    let dial = GrpcDialer::closing(Transport::Insecure, Duration::from_millis(500));
-    let mut client = Client::new(dial.dial("az-b", &address).unwrap());
+    let dial = GrpcDialer::with_closing_age(ClusterTransport::Insecure, Duration::from_millis(500));
+    let mut client = PeerRpcClient::new(dial.dial("az-b", &address).unwrap());
     client.hello(greeting()).await.expect("the first connection");
     let _ = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the client closes the connection");
     assert!(client.hello(greeting()).await.is_err(), "the proxy allows no second connection");

@@ -10,14 +10,14 @@ use tonic::Status;
 use tonic::codegen::http;
 use tower::util::BoxCloneSyncService;
 
-use super::super::Shared;
+use super::super::SharedRaftState;
 use super::super::codec::TERMS_AHEAD_MAX;
 use super::super::lifeline;
-use super::super::links::{Carrier, Dial};
+use super::super::links::{GrpcChannel, PeerDialer};
 use super::super::tests::starting;
-use super::super::types::{Entry, LogId};
+use super::super::types::{LogId, RaftLogEntry};
 use super::*;
-use vipd_engine::ledger::Command;
+use vipd_engine::ledger::LedgerCommand;
 use vipd_model::Time;
 
 /// Sends the response to one request. Dropping it simulates a lost request.
@@ -26,8 +26,8 @@ type Responder = oneshot::Sender<http::Response<tonic::body::Body>>;
 /// A network that hands each request to the test, which decides when to respond.
 struct ManualNetwork(mpsc::UnboundedSender<Responder>);
 
-impl Dial for ManualNetwork {
-    fn dial(&self, _: &str, _: &str) -> Result<Carrier, CallError> {
+impl PeerDialer for ManualNetwork {
+    fn dial(&self, _: &str, _: &str) -> Result<GrpcChannel, PeerCallError> {
         let requests = self.0.clone();
         Ok(BoxCloneSyncService::new(tower::service_fn(move |_| {
             let (tx, rx) = oneshot::channel();
@@ -41,8 +41,8 @@ impl Dial for ManualNetwork {
         _: &str,
         address: &str,
         _: Vec<u8>,
-    ) -> BoxFuture<'static, Result<lifeline::Held, CallError>> {
-        let nobody = CallError::Address(address.to_owned());
+    ) -> BoxFuture<'static, Result<lifeline::OpenLifeline, PeerCallError>> {
+        let nobody = PeerCallError::InvalidAddress(address.to_owned());
         Box::pin(async { Err(nobody) })
     }
 }
@@ -59,7 +59,7 @@ fn framed(answer: impl prost::Message) -> http::Response<tonic::body::Body> {
 }
 
 struct Leader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedRaftState>,
     requests: mpsc::UnboundedReceiver<Responder>,
     events: mpsc::Receiver<Event>,
     _dir: tempfile::TempDir,
@@ -83,19 +83,27 @@ fn leader() -> Leader {
 }
 
 impl Leader {
-    fn network(&self) -> Network {
-        let node = Node { name: "az-b".to_owned(), peer: "10.0.2.10:7400".to_owned(), ..Node::default() };
-        Network { shared: Arc::clone(&self.shared), to: VOTER, node }
+    fn network(&self) -> RaftPeerNetwork {
+        let node = MembershipNode {
+            name: "az-b".to_owned(),
+            peer: "10.0.2.10:7400".to_owned(),
+            ..MembershipNode::default()
+        };
+        RaftPeerNetwork { shared: Arc::clone(&self.shared), target: VOTER, node }
     }
 
-    /// Sends an append from a new task with its own `Network`, as openraft does. The task returns true if it got a
+    /// Sends an append from a new task with its own `RaftPeerNetwork`, as openraft does. The task returns true if it got a
     /// valid response.
-    fn send_append(&self, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
+    fn send_append(&self, entries: Vec<RaftLogEntry>) -> tokio::task::JoinHandle<bool> {
         self.send_append_within(Duration::from_secs(10), entries)
     }
 
     /// Works like `send_append`, but passes `timeout` as openraft's suggested timeout.
-    fn send_append_within(&self, timeout: Duration, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
+    fn send_append_within(
+        &self,
+        timeout: Duration,
+        entries: Vec<RaftLogEntry>,
+    ) -> tokio::task::JoinHandle<bool> {
         let mut network = self.network();
         let rpc = AppendEntriesRequest {
             vote: Vote::new_committed(3, 1),
@@ -132,9 +140,9 @@ fn accepted() -> proto::AppendResponse {
 #[tokio::test]
 async fn hole_4_a_lost_append_promises_nothing() {
     let mut leader = leader();
-    let entry = Entry {
+    let entry = RaftLogEntry {
         log_id: LogId::new_term_index(3, 1),
-        payload: openraft::EntryPayload::Normal(Command::Resume),
+        payload: openraft::EntryPayload::Normal(LedgerCommand::Resume),
     };
     let old = leader.send_append(vec![entry]);
     let old_answer = leader.requests.recv().await.unwrap();
@@ -188,12 +196,12 @@ async fn a_silent_member_gets_few_repeats() {
 
 #[tokio::test]
 async fn a_late_transfer_starts_no_campaign() {
-    use vipd_engine::decide::{RaftView, Role};
+    use vipd_engine::decide::{RaftRole, RaftView};
     let mut leader = leader();
     leader
         .shared
-        .contacts
-        .note_role(&RaftView::default(), &RaftView { role: Role::Leader, ..RaftView::default() });
+        .contact_times
+        .note_role(&RaftView::default(), &RaftView { role: RaftRole::Leader, ..RaftView::default() });
     let request = VoteRequest::new(Vote::new(4, 1), None);
     assert!(leader.network().pre_vote(request, RPCOption::new(SHORT_TIMEOUT)).await.is_err());
     assert!(leader.requests.try_recv().is_err(), "no request has left");
@@ -202,7 +210,7 @@ async fn a_late_transfer_starts_no_campaign() {
 #[tokio::test]
 async fn a_quarantined_member_asks_for_no_vote() {
     let mut leader = leader();
-    leader.shared.quarantine.set(Time::MAX);
+    leader.shared.quarantine.set_end(Time::MAX);
     let request = VoteRequest::new(Vote::new(4, 1), None);
     let error = leader.network().vote(request, RPCOption::new(SHORT_TIMEOUT)).await.unwrap_err();
     assert!(error.to_string().contains("quarantine") && leader.requests.try_recv().is_err(), "{error}");
@@ -211,7 +219,7 @@ async fn a_quarantined_member_asks_for_no_vote() {
 #[tokio::test]
 async fn a_pre_vote_outlasts_the_shortest_election_timeout() {
     let mut leader = leader();
-    leader.shared.quarantine.set(Time::default());
+    leader.shared.quarantine.set_end(Time::default());
     let (mut network, vote) = (leader.network(), Vote::new(4, 1));
     let request = VoteRequest::new(vote, None);
     let call = network.pre_vote(request, RPCOption::new(SHORT_TIMEOUT));

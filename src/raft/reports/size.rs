@@ -11,19 +11,19 @@ pub const REPORT_MAX_BYTES: usize = 16 * 1024;
 
 /// How many list entries a report may have. The size limit alone is not enough, because an empty entry takes 3 bytes on
 /// the wire but 64 in memory.
-const PARTS_MAX: usize = 1024;
+const LIST_ENTRIES_MAX: usize = 1024;
 
 /// The error for a report that exceeds the size limits. vipd itself never sends such a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "a report of {bytes} bytes and {parts} parts: an honest one has {REPORT_MAX_BYTES} and {PARTS_MAX} at most"
+    "a report of {bytes} bytes and {parts} parts: an honest one has {REPORT_MAX_BYTES} and {LIST_ENTRIES_MAX} at most"
 )]
-pub(crate) struct TooLong {
+pub(crate) struct ReportSizeError {
     bytes: usize,
     parts: usize,
 }
 
-pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
+pub(super) fn check_size(report: &proto::Member) -> Result<(), ReportSizeError> {
     let lists = [
         &report.configured_vips,
         &report.configured_tables,
@@ -54,7 +54,11 @@ pub(super) fn check(report: &proto::Member) -> Result<(), TooLong> {
         + unreached
         + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();
-    if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
+    if bytes > REPORT_MAX_BYTES || parts > LIST_ENTRIES_MAX {
+        Err(ReportSizeError { bytes, parts })
+    } else {
+        Ok(())
+    }
 }
 
 /// Shrinks this member's report to fit the size limits. What the other members need least goes first. Names and addresses are
@@ -83,7 +87,7 @@ pub fn truncate_report(mut mine: proto::Member) -> proto::Member {
 }
 
 fn fits(report: &proto::Member) -> bool {
-    check(report).is_ok()
+    check_size(report).is_ok()
 }
 
 /// These only improve another member's journal and advice.
@@ -194,7 +198,7 @@ fn drop_the_rest(mine: &mut proto::Member) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Reports;
+    use super::super::ReportExchange;
     use super::*;
 
     #[test]
@@ -213,13 +217,13 @@ mod tests {
             member(&|m| m.restart_for = vec![String::new(); 4000]),
         ];
         for member in long {
-            let reports = Reports::default();
+            let reports = ReportExchange::default();
             let refused = reports.exchange(member.clone()).unwrap_err().to_string();
             assert!(refused.contains("an honest one has 16384"), "{refused}");
-            assert!(reports.heard().borrow().is_empty());
-            reports.set(member, |_, _| false);
+            assert!(reports.watch_received().borrow().is_empty());
+            reports.set_own_report(member, |_, _| false);
             let mine = reports.exchange(proto::Member::default()).unwrap();
-            assert_eq!((check(&mine), mine.name.as_str()), (Ok(()), "az-b"));
+            assert_eq!((check_size(&mine), mine.name.as_str()), (Ok(()), "az-b"));
         }
         // A report with as many route tables as a VPC can have is not truncated.
         let table = |i: u32| format!("rtb-0123456789abc{i:04x}");
@@ -230,8 +234,8 @@ mod tests {
             m.configured_tables = (0..200).map(table).collect();
             m.config_refused = "x".repeat(2000);
         });
-        let reports = Reports::default();
-        reports.set(honest.clone(), |_, _| false);
+        let reports = ReportExchange::default();
+        reports.set_own_report(honest.clone(), |_, _| false);
         assert_eq!(reports.exchange(honest.clone()).unwrap(), honest, "the report is not truncated");
     }
 
@@ -248,7 +252,7 @@ mod tests {
         };
         let rights: Vec<_> = (0..60).map(denied).collect();
         let mine = truncate_report(proto::Member { name: "az-b".into(), rights, ..proto::Member::default() });
-        assert_eq!((check(&mine), mine.rights.len()), (Ok(()), 60));
+        assert_eq!((check_size(&mine), mine.rights.len()), (Ok(()), 60));
         let (whole, left_out): (Vec<_>, Vec<_>) = mine.rights.iter().partition(|r| !r.error.is_empty());
         assert!(whole.len() > 20 && whole.iter().all(|r| r.error.ends_with("\"}")), "{:?}", whole.last());
         assert!(left_out.iter().all(|r| !r.allowed && !r.route_table.is_empty()));
@@ -263,6 +267,6 @@ mod tests {
         let own = proto::Member { declared: declared.clone(), rights, ..proto::Member::default() };
         assert!(!fits(&own));
         let sent = truncate_report(own);
-        assert_eq!((check(&sent), sent.declared), (Ok(()), declared));
+        assert_eq!((check_size(&sent), sent.declared), (Ok(()), declared));
     }
 }

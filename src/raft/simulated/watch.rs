@@ -8,35 +8,38 @@ use std::task::{Poll, Waker};
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
-pub struct OrderedWatch;
+pub struct OrderedWatchChannel;
 
-impl Watch for OrderedWatch {
-    type Sender<T: Send + Sync> = Sender<T>;
-    type Receiver<T: Send + Sync> = Receiver<T>;
+impl Watch for OrderedWatchChannel {
+    type Sender<T: Send + Sync> = OrderedWatchSender<T>;
+    type Receiver<T: Send + Sync> = OrderedWatchReceiver<T>;
     type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
 
-    fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
-        let state = State { version: 0, senders: 1, waiting: Vec::new() };
-        let sender = Sender(Arc::new(Channel { value: RwLock::new(value), state: Mutex::new(state) }));
+    fn channel<T: Send + Sync>(value: T) -> (OrderedWatchSender<T>, OrderedWatchReceiver<T>) {
+        let state = WatchChannelState { version: 0, senders: 1, waiting: Vec::new() };
+        let sender = OrderedWatchSender(Arc::new(SharedWatchValue {
+            value: RwLock::new(value),
+            state: Mutex::new(state),
+        }));
         let receiver = sender.subscribe();
         (sender, receiver)
     }
 }
 
-struct Channel<T> {
+struct SharedWatchValue<T> {
     value: RwLock<T>,
-    state: Mutex<State>,
+    state: Mutex<WatchChannelState>,
 }
 
-struct State {
+struct WatchChannelState {
     version: u64,
     senders: usize,
     waiting: Vec<Waker>,
 }
 
-pub struct Sender<T>(Arc<Channel<T>>);
+pub struct OrderedWatchSender<T>(Arc<SharedWatchValue<T>>);
 
-impl<T: Send + Sync> WatchSender<OrderedWatch, T> for Sender<T> {
+impl<T: Send + Sync> WatchSender<OrderedWatchChannel, T> for OrderedWatchSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         let has_receiver = Arc::strong_count(&self.0) > self.0.state.lock().senders;
         if !has_receiver {
@@ -63,19 +66,19 @@ impl<T: Send + Sync> WatchSender<OrderedWatch, T> for Sender<T> {
         self.0.value.read()
     }
 
-    fn subscribe(&self) -> Receiver<T> {
-        Receiver { channel: Arc::clone(&self.0), seen: self.0.state.lock().version }
+    fn subscribe(&self) -> OrderedWatchReceiver<T> {
+        OrderedWatchReceiver { channel: Arc::clone(&self.0), seen_version: self.0.state.lock().version }
     }
 }
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for OrderedWatchSender<T> {
     fn clone(&self) -> Self {
         self.0.state.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> Drop for Sender<T> {
+impl<T> Drop for OrderedWatchSender<T> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.senders -= 1;
@@ -85,17 +88,17 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-pub struct Receiver<T> {
-    channel: Arc<Channel<T>>,
-    seen: u64,
+pub struct OrderedWatchReceiver<T> {
+    channel: Arc<SharedWatchValue<T>>,
+    seen_version: u64,
 }
 
-impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
+impl<T: Send + Sync> WatchReceiver<OrderedWatchChannel, T> for OrderedWatchReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         poll_fn(|context| {
             let mut state = self.channel.state.lock();
-            if state.version != self.seen {
-                self.seen = state.version;
+            if state.version != self.seen_version {
+                self.seen_version = state.version;
                 return Poll::Ready(Ok(()));
             }
             if state.senders == 0 {
@@ -114,13 +117,13 @@ impl<T: Send + Sync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        self.seen = self.channel.state.lock().version;
+        self.seen_version = self.channel.state.lock().version;
         self.channel.value.read()
     }
 }
 
-impl<T> Clone for Receiver<T> {
+impl<T> Clone for OrderedWatchReceiver<T> {
     fn clone(&self) -> Self {
-        Self { channel: Arc::clone(&self.channel), seen: self.seen }
+        Self { channel: Arc::clone(&self.channel), seen_version: self.seen_version }
     }
 }

@@ -4,58 +4,63 @@
 
 use prost::Message as _;
 
-use crate::codec::{SnapshotPush, Wire};
+use crate::codec::{ProtoConvertible, SnapshotMessage};
 use crate::types::{LogId, Snapshot};
 use vipd_api::proto;
 
 use super::cells;
-use super::core::Core;
+use super::core::StoreCore;
 use super::crc::crc32;
-use super::error::{Damage, StoreError};
-use super::head::{BlobRef, Head};
+use super::error::{StoreDamage, StoreError};
+use super::head::{StoreBlobRef, StoreHead};
 
 /// The size limit of the founding record, which lists the members' incarnations and names. A record for 64 members
 /// takes less than 20 KiB.
-const MAX_FORMING_BYTES: usize = 64 * 1024;
+const MAX_FOUNDING_RECORD_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum StoreBlobKind {
     Snapshot,
-    Forming,
+    FoundingRecord,
 }
 
-impl Kind {
-    fn letter(self) -> u8 {
+impl StoreBlobKind {
+    fn key_byte(self) -> u8 {
         match self {
-            Kind::Snapshot => b's',
-            Kind::Forming => b'f',
+            StoreBlobKind::Snapshot => b's',
+            StoreBlobKind::FoundingRecord => b'f',
         }
     }
 
-    fn slot(self, head: &mut Head) -> &mut Option<BlobRef> {
+    fn slot(self, head: &mut StoreHead) -> &mut Option<StoreBlobRef> {
         match self {
-            Kind::Snapshot => &mut head.snapshot,
-            Kind::Forming => &mut head.forming,
+            StoreBlobKind::Snapshot => &mut head.snapshot,
+            StoreBlobKind::FoundingRecord => &mut head.founding_record,
         }
     }
 }
 
 /// The key prefix of the cells of one blob.
-pub(super) fn prefix(kind: Kind, generation: u64) -> Vec<u8> {
-    let mut prefix = vec![kind.letter()];
+pub(super) fn prefix(kind: StoreBlobKind, generation: u64) -> Vec<u8> {
+    let mut prefix = vec![kind.key_byte()];
     prefix.extend_from_slice(&generation.to_be_bytes());
     prefix
 }
 
-impl Core {
+impl StoreCore {
     /// Stores `bytes` as the current blob of `kind`, unless the existing blob covers log entries beyond `last`.
-    pub(super) fn put_blob(&self, kind: Kind, bytes: &[u8], last: Option<LogId>) -> Result<(), StoreError> {
+    pub(super) fn put_blob(
+        &self,
+        kind: StoreBlobKind,
+        bytes: &[u8],
+        last: Option<LogId>,
+    ) -> Result<(), StoreError> {
         let generation = self.next_generation();
         let new = prefix(kind, generation);
-        self.write(cells::put(&self.blobs, &new, bytes))?;
+        self.check_write(cells::put(&self.blobs, &new, bytes))?;
         let crc = crc32(0, bytes);
-        let named = BlobRef { generation, len: bytes.len() as u64, crc, last };
-        let old = self.update(|head| {
+        let named = StoreBlobRef { generation, len: bytes.len() as u64, crc, last };
+        let old = self.update_head(|head| {
             let slot = kind.slot(head);
             match slot {
                 Some(current) if current.last > last => Ok(Some(named)),
@@ -63,13 +68,17 @@ impl Core {
             }
         })?;
         match old {
-            Some(old) => self.write(cells::remove(&self.blobs, &prefix(kind, old.generation))),
+            Some(old) => self.check_write(cells::remove(&self.blobs, &prefix(kind, old.generation))),
             None => Ok(()),
         }
     }
 
     /// Reads the blob that the head refers to. `None` if its length or checksum does not match `named`.
-    pub(super) fn blob(&self, kind: Kind, named: &BlobRef) -> Result<Option<Vec<u8>>, sled::Error> {
+    pub(super) fn read_blob(
+        &self,
+        kind: StoreBlobKind,
+        named: &StoreBlobRef,
+    ) -> Result<Option<Vec<u8>>, sled::Error> {
         let bytes = cells::get(&self.blobs, &prefix(kind, named.generation))?;
         let right = bytes.len() as u64 == named.len && crc32(0, &bytes) == named.crc;
         Ok(right.then_some(bytes))
@@ -82,26 +91,26 @@ impl Core {
         let mut bytes = None;
         for _ in 0..3 {
             let Some(named) = self.head().snapshot else { return Ok(None) };
-            bytes = self.blob(Kind::Snapshot, &named)?;
+            bytes = self.read_blob(StoreBlobKind::Snapshot, &named)?;
             if bytes.is_some() {
                 break;
             }
         }
-        let damaged = || self.damaged(Damage::Snapshot);
+        let damaged = || self.damaged(StoreDamage::Snapshot);
         let message = proto::SnapshotRequest::decode(bytes.ok_or_else(damaged)?.as_slice());
-        let push = SnapshotPush::from_proto(message.map_err(|_| damaged())?);
+        let push = SnapshotMessage::from_proto(message.map_err(|_| damaged())?);
         let push = push.map_err(|_| damaged())?;
         Ok(Some(Snapshot { meta: push.meta, snapshot: push.data }))
     }
 
     /// Stores `bytes` as the record of the cluster's founding. Passing an empty slice removes the record.
-    pub(super) fn put_forming(&self, bytes: &[u8]) -> Result<(), StoreError> {
-        if bytes.len() > MAX_FORMING_BYTES {
+    pub(super) fn put_founding_record(&self, bytes: &[u8]) -> Result<(), StoreError> {
+        if bytes.len() > MAX_FOUNDING_RECORD_BYTES {
             let (what, found) = ("the formation's record", bytes.len());
-            return Err(StoreError::TooLarge { what, found, max: MAX_FORMING_BYTES });
+            return Err(StoreError::TooLarge { what, found, max: MAX_FOUNDING_RECORD_BYTES });
         }
-        self.put_blob(Kind::Forming, bytes, None)?;
-        self.set_forming((!bytes.is_empty()).then(|| bytes.to_vec()));
+        self.put_blob(StoreBlobKind::FoundingRecord, bytes, None)?;
+        self.set_founding_record((!bytes.is_empty()).then(|| bytes.to_vec()));
         Ok(())
     }
 }

@@ -11,51 +11,51 @@ use parking_lot::Mutex;
 use vipd_model::Name;
 
 use super::dir;
-use super::error::{Damage, StoreError};
-use super::flush::OnFatal;
-use super::head::{FORMAT, Head, Stored};
-use super::mark::{Found, Mark};
+use super::error::{StoreDamage, StoreError};
+use super::flush::FatalErrorHandler;
+use super::head::{DecodedStoreHead, FORMAT_VERSION, StoreHead};
+use super::mark::{SaveMarkContents, SaveMarkFile};
 use super::space;
 use super::verify;
 use crate::types::Vote;
 
 /// The key of the head record in the `meta` tree.
-pub(super) const HEAD: &[u8] = b"head";
+pub(super) const HEAD_KEY: &[u8] = b"head";
 /// The key in the `meta` tree that holds the last known commit position.
-pub(super) const COMMITTED: &[u8] = b"committed";
+pub(super) const COMMITTED_KEY: &[u8] = b"committed";
 /// sled's file grows and shrinks by segments of this size.
 pub(super) const SEGMENT_BYTES: usize = 64 * 1024;
 
-pub(super) struct Core {
+pub(super) struct StoreCore {
     pub dir: PathBuf,
     /// True if the store was newly created rather than loaded from existing data.
-    pub fresh: bool,
+    pub is_fresh: bool,
     pub has_dropped_log: bool,
     pub db: sled::Db,
     pub meta: sled::Tree,
     pub log: sled::Tree,
     pub blobs: sled::Tree,
-    head: Mutex<Head>,
-    forming: Mutex<Option<Vec<u8>>>,
+    head: Mutex<StoreHead>,
+    founding_record: Mutex<Option<Vec<u8>>>,
     generation: AtomicU64,
     lease_saved_ms: AtomicU64,
-    /// The highest value of `Head::change` that is known to be durable.
-    saved: AtomicU64,
+    /// The highest value of `StoreHead::change` that is known to be durable.
+    saved_changes: AtomicU64,
     /// The first failure. Nothing is saved after it.
-    failed: OnceLock<String>,
-    on_fatal: OnFatal,
+    first_failure: OnceLock<String>,
+    on_fatal: FatalErrorHandler,
     // Declared last, so that the lock is released after sled's files are closed.
     _lock: File,
 }
 
-impl Core {
+impl StoreCore {
     /// Opens or creates `dir`, and checks everything in it.
     pub(super) fn open(
         dir: &Path,
         cluster: &Name,
         member: &Name,
-        on_fatal: OnFatal,
-    ) -> Result<(Self, Mark), StoreError> {
+        on_fatal: FatalErrorHandler,
+    ) -> Result<(Self, SaveMarkFile), StoreError> {
         dir::prepare(dir)?;
         let lock = dir::lock(dir, member)?;
         // The lock shows that no other vipd is saving a file here.
@@ -63,11 +63,11 @@ impl Core {
         dir::set_aside_if_abandoned(dir)?;
         dir::remove_unfinished_snapshots(dir).map_err(StoreError::unwritable(dir))?;
         space::prepare_open(dir);
-        let (mark, found) = Mark::open(dir).map_err(StoreError::unwritable(dir))?;
-        if let Found::Newer(found) = found {
-            return Err(StoreError::NewerFormat { path: dir.to_owned(), found, known: FORMAT });
+        let (mark, found) = SaveMarkFile::open(dir).map_err(StoreError::unwritable(dir))?;
+        if let SaveMarkContents::NewerFormat(found) = found {
+            return Err(StoreError::NewerFormat { path: dir.to_owned(), found, known: FORMAT_VERSION });
         }
-        if found == Found::Nothing {
+        if found == SaveMarkContents::Empty {
             dir::remove_unfinished_database(dir).map_err(StoreError::unwritable(dir))?;
         }
         // Catch panics, because sled panics when it opens a database with certain kinds of corruption.
@@ -83,23 +83,23 @@ impl Core {
         dir: &Path,
         cluster: &Name,
         member: &Name,
-        on_fatal: OnFatal,
+        on_fatal: FatalErrorHandler,
         lock: File,
-        mut mark: Mark,
-        found: Found,
-    ) -> Result<(Self, Mark), StoreError> {
+        mut mark: SaveMarkFile,
+        found: SaveMarkContents,
+    ) -> Result<(Self, SaveMarkFile), StoreError> {
         let db = open_sled(dir)?;
-        let damaged = |e| StoreError::damaged(dir)(Damage::Database(e));
+        let damaged = |e| StoreError::damaged(dir)(StoreDamage::Database(e));
         let meta = db.open_tree("meta").map_err(damaged)?;
         let log = db.open_tree("log").map_err(damaged)?;
         let blobs = db.open_tree("blobs").map_err(damaged)?;
-        let stored = match meta.get(HEAD).map_err(damaged)? {
+        let stored = match meta.get(HEAD_KEY).map_err(damaged)? {
             None => None,
-            Some(bytes) => match Head::decode(&bytes).map_err(StoreError::damaged(dir))? {
-                Stored::Head(head) => Some(*head),
-                Stored::Newer(found) => {
+            Some(bytes) => match StoreHead::decode(&bytes).map_err(StoreError::damaged(dir))? {
+                DecodedStoreHead::Head(head) => Some(*head),
+                DecodedStoreHead::NewerFormat(found) => {
                     let path = dir.to_owned();
-                    return Err(StoreError::NewerFormat { path, found, known: FORMAT });
+                    return Err(StoreError::NewerFormat { path, found, known: FORMAT_VERSION });
                 }
             },
         };
@@ -111,27 +111,27 @@ impl Core {
                 head
             }
             None => {
-                let head = Head::new(cluster.to_string(), member.to_string(), random_id()?);
+                let head = StoreHead::new(cluster.to_string(), member.to_string(), random_id()?);
                 mark.reset(head.incarnation).map_err(StoreError::unwritable(dir))?;
                 head
             }
         };
-        let blob_generations = [head.snapshot, head.forming];
+        let blob_generations = [head.snapshot, head.founding_record];
         let generation = blob_generations.iter().flatten().map(|b| b.generation).max();
         let core = Self {
             dir: dir.to_owned(),
-            fresh,
-            has_dropped_log: dir.join(dir::DIVERGED).exists(),
+            is_fresh: fresh,
+            has_dropped_log: dir.join(dir::DIVERGED_MARKER).exists(),
             db,
             meta,
             log,
             blobs,
             generation: AtomicU64::new(generation.map_or(0, |g| g + 1)),
             lease_saved_ms: AtomicU64::new(head.longest_lease_ms),
-            saved: AtomicU64::new(0),
+            saved_changes: AtomicU64::new(0),
             head: Mutex::new(head),
-            forming: Mutex::new(None),
-            failed: OnceLock::new(),
+            founding_record: Mutex::new(None),
+            first_failure: OnceLock::new(),
             on_fatal,
             _lock: lock,
         };
@@ -140,46 +140,46 @@ impl Core {
         }
         verify::contents(&core)?;
         if fresh {
-            core.update(|_| Ok(()))?;
+            core.update_head(|_| Ok(()))?;
         }
         Ok((core, mark))
     }
 
     /// Removes the head's references to the log and the blobs. [`verify::contents`] then removes their data.
     fn drop_log(&self) -> Result<(), StoreError> {
-        self.write(self.meta.remove(COMMITTED))?;
-        self.update(|head| {
-            let empty = Head::new(head.cluster.clone(), head.member.clone(), head.incarnation);
-            let Head { group, longest_lease_ms, vote, change, .. } = *head;
+        self.check_write(self.meta.remove(COMMITTED_KEY))?;
+        self.update_head(|head| {
+            let empty = StoreHead::new(head.cluster.clone(), head.member.clone(), head.incarnation);
+            let StoreHead { cluster_id: group, longest_lease_ms, vote, change_count: change, .. } = *head;
             let vote = vote.map(|vote| Vote { committed: false, ..vote });
-            *head = Head { group, longest_lease_ms, vote, change, ..empty };
+            *head = StoreHead { cluster_id: group, longest_lease_ms, vote, change_count: change, ..empty };
             Ok(())
         })
     }
 
     /// Returns a copy of the current head.
-    pub(super) fn head(&self) -> Head {
+    pub(super) fn head(&self) -> StoreHead {
         self.head.lock().clone()
     }
 
     /// Updates the head by calling the closure `change`. Anything that the closure writes to sled is logged before the
     /// new head. So if the new head survives a crash, those writes survive too.
-    pub(super) fn update<T>(
+    pub(super) fn update_head<T>(
         &self,
-        change: impl FnOnce(&mut Head) -> Result<T, StoreError>,
+        change: impl FnOnce(&mut StoreHead) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        self.alive()?;
+        self.check_not_failed()?;
         let mut head = self.head.lock();
         let mut next = head.clone();
         let out = change(&mut next)?;
-        next.change = next.change.saturating_add(1);
-        self.write(self.meta.insert(HEAD, next.encode()))?;
+        next.change_count = next.change_count.saturating_add(1);
+        self.check_write(self.meta.insert(HEAD_KEY, next.encode()))?;
         *head = next;
         Ok(out)
     }
 
     /// Checks the result of a write to sled. An error permanently marks the store as failed.
-    pub(super) fn write<T>(&self, outcome: Result<T, sled::Error>) -> Result<T, StoreError> {
+    pub(super) fn check_write<T>(&self, outcome: Result<T, sled::Error>) -> Result<T, StoreError> {
         outcome.map_err(|error| {
             let error = StoreError::Sled(error);
             self.fail(&error);
@@ -188,8 +188,8 @@ impl Core {
     }
 
     /// Returns an error if an earlier write or save has failed.
-    pub(super) fn alive(&self) -> Result<(), StoreError> {
-        match self.failed.get() {
+    pub(super) fn check_not_failed(&self) -> Result<(), StoreError> {
+        match self.first_failure.get() {
             None => Ok(()),
             Some(first) => Err(StoreError::Failed { first: first.clone() }),
         }
@@ -198,12 +198,12 @@ impl Core {
     /// Marks the store as failed, so that nothing more is saved. The first call reports the error to `on_fatal`.
     pub(super) fn fail(&self, error: &StoreError) {
         let first = error.to_string();
-        if self.failed.set(first.clone()).is_ok() {
+        if self.first_failure.set(first.clone()).is_ok() {
             (self.on_fatal)(&format!("{}: {first}", self.dir.display()));
         }
     }
 
-    pub(super) fn damaged(&self, damage: Damage) -> StoreError {
+    pub(super) fn damaged(&self, damage: StoreDamage) -> StoreError {
         StoreError::Damaged { path: self.dir.clone(), damage }
     }
 
@@ -212,21 +212,21 @@ impl Core {
         self.generation.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn forming(&self) -> Option<Vec<u8>> {
-        self.forming.lock().clone()
+    pub(super) fn founding_record(&self) -> Option<Vec<u8>> {
+        self.founding_record.lock().clone()
     }
 
-    pub(super) fn set_forming(&self, bytes: Option<Vec<u8>>) {
-        *self.forming.lock() = bytes;
+    pub(super) fn set_founding_record(&self, bytes: Option<Vec<u8>>) {
+        *self.founding_record.lock() = bytes;
     }
 
-    /// Returns the highest value of `Head::change` that is known to be durable.
-    pub(super) fn saved(&self) -> u64 {
-        self.saved.load(Ordering::Acquire)
+    /// Returns the highest value of `StoreHead::change` that is known to be durable.
+    pub(super) fn saved_changes(&self) -> u64 {
+        self.saved_changes.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_saved(&self, change: u64) {
-        self.saved.fetch_max(change, Ordering::AcqRel);
+    pub(super) fn raise_saved_changes(&self, change: u64) {
+        self.saved_changes.fetch_max(change, Ordering::AcqRel);
     }
 
     pub(super) fn lease_saved_ms(&self) -> u64 {
@@ -234,7 +234,7 @@ impl Core {
     }
 
     /// Records that `ms` has been durably stored as the longest lease duration.
-    pub(super) fn lease_saved(&self, ms: u64) {
+    pub(super) fn note_lease_saved(&self, ms: u64) {
         self.lease_saved_ms.fetch_max(ms, Ordering::AcqRel);
     }
 }
@@ -243,7 +243,7 @@ impl Core {
 /// cache is large enough for all of a cluster's data.
 fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
-        .path(dir::db(dir))
+        .path(dir::db_dir(dir))
         .flush_every_ms(None)
         .mode(sled::Mode::LowSpace)
         .segment_size(SEGMENT_BYTES)
@@ -267,7 +267,7 @@ fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
         | sled::Error::CollectionNotFound(_)
         | sled::Error::Unsupported(_)
         | sled::Error::ReportableBug(_)
-        | sled::Error::Corruption { .. } => StoreError::damaged(dir)(Damage::Database(error)),
+        | sled::Error::Corruption { .. } => StoreError::damaged(dir)(StoreDamage::Database(error)),
     })
 }
 

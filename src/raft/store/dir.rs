@@ -12,18 +12,18 @@ use vipd_model::Name;
 use super::error::StoreError;
 
 /// sled's directory.
-pub(super) fn db(dir: &Path) -> PathBuf {
+pub(super) fn db_dir(dir: &Path) -> PathBuf {
     dir.join("db")
 }
 
 /// sled's main data file. sled would put large values in separate files, but vipd splits them up (`cells.rs`), so this
 /// file holds all values.
 pub(super) fn db_file(dir: &Path) -> PathBuf {
-    db(dir).join("db")
+    db_dir(dir).join("db")
 }
 
 /// The file that reserves disk space for the store (`space.rs`).
-pub(super) fn reserve(dir: &Path) -> PathBuf {
+pub(super) fn reserve_file(dir: &Path) -> PathBuf {
     dir.join("reserve")
 }
 
@@ -50,9 +50,9 @@ fn sync(path: &Path) -> Result<(), StoreError> {
 
 /// Syncs the directory entries of a newly created store. Calling fsync(2) on a file does not sync its directory entry.
 pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
-    sync(&db(dir).join("conf"))?;
-    sync(&db(dir).join("blobs"))?;
-    sync(&db(dir))?;
+    sync(&db_dir(dir).join("conf"))?;
+    sync(&db_dir(dir).join("blobs"))?;
+    sync(&db_dir(dir))?;
     sync(dir)
 }
 
@@ -74,7 +74,7 @@ pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
                 sleep(Duration::from_millis(10))
             }
             Err(TryLockError::WouldBlock) => {
-                return Err(StoreError::Held { path: dir.to_owned(), holder: holder(&file) });
+                return Err(StoreError::Locked { path: dir.to_owned(), holder: read_lock_holder(&file) });
             }
             Err(TryLockError::Error(source)) => return Err(StoreError::unwritable(dir)(source)),
         }
@@ -91,7 +91,7 @@ pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
 /// previous snapshot still exists.
 pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
     // Ignore errors. `db` does not exist yet in a new directory, and sled will report any other problem when it opens.
-    let Ok(entries) = std::fs::read_dir(db(dir)) else { return Ok(()) };
+    let Ok(entries) = std::fs::read_dir(db_dir(dir)) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "generating") {
@@ -102,25 +102,25 @@ pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
 }
 
 /// The name of the file that marks the data in its directory as abandoned.
-pub(super) const ABANDONED: &str = "abandoned";
+pub(super) const ABANDONED_MARKER: &str = "abandoned";
 
 /// The name of the file that marks the log in its directory as one that the cluster has overwritten.
-pub(super) const DIVERGED: &str = "diverged";
+pub(super) const DIVERGED_MARKER: &str = "diverged";
 
 /// The name of the file that keeps the ledger of the log that was dropped last.
 pub(super) const DROPPED_LEDGER: &str = "dropped-ledger.json";
 
 /// The subdirectory where abandoned data is kept for inspection. It holds only the most recently abandoned data.
-const ASIDE: &str = "set-aside";
+const SET_ASIDE_DIR: &str = "set-aside";
 
 /// Creates the marker file `name`. The data is still in use, so the marker takes effect when the store is next opened.
-pub(super) fn mark(dir: &Path, name: &str) -> Result<(), StoreError> {
+pub(super) fn create_marker(dir: &Path, name: &str) -> Result<(), StoreError> {
     let made = File::create(dir.join(name)).and_then(|file| file.sync_all());
     made.map_err(StoreError::unwritable(dir))?;
     sync(dir)
 }
 
-pub(super) fn unmark(dir: &Path, name: &str) -> Result<(), StoreError> {
+pub(super) fn remove_marker(dir: &Path, name: &str) -> Result<(), StoreError> {
     match std::fs::remove_file(dir.join(name)) {
         Ok(()) => sync(dir),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -131,8 +131,8 @@ pub(super) fn unmark(dir: &Path, name: &str) -> Result<(), StoreError> {
 /// Removes what a first start has left if it was killed before sled had created its data file. sled would refuse half a
 /// `conf`. The caller has checked that nothing was ever saved.
 pub(super) fn remove_unfinished_database(dir: &Path) -> std::io::Result<()> {
-    if db(dir).try_exists()? && !db_file(dir).try_exists()? {
-        std::fs::remove_dir_all(db(dir))
+    if db_dir(dir).try_exists()? && !db_file(dir).try_exists()? {
+        std::fs::remove_dir_all(db_dir(dir))
     } else {
         Ok(())
     }
@@ -141,19 +141,19 @@ pub(super) fn remove_unfinished_database(dir: &Path) -> std::io::Result<()> {
 /// Moves abandoned data aside, so that this member starts as a new incarnation. If a crash interrupts the move, the
 /// marker file remains, and the move is completed at the next startup.
 pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
-    let abandoned = dir.join(ABANDONED);
+    let abandoned = dir.join(ABANDONED_MARKER);
     if !abandoned.exists() {
         return Ok(());
     }
-    let aside = dir.join(ASIDE);
+    let aside = dir.join(SET_ASIDE_DIR);
     let moved = || {
-        if db(dir).exists() {
+        if db_dir(dir).exists() {
             match std::fs::remove_dir_all(&aside) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}
             }
             DirBuilder::new().mode(0o700).create(&aside)?;
-            std::fs::rename(db(dir), aside.join("db"))?;
+            std::fs::rename(db_dir(dir), aside.join("db"))?;
         }
         match std::fs::rename(dir.join("mark"), aside.join("mark")) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -170,7 +170,7 @@ pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
     sync(dir)
 }
 
-fn holder(file: &File) -> String {
+fn read_lock_holder(file: &File) -> String {
     let mut text = String::new();
     // A pid and a name take less than 256 bytes. The file may be empty if the lock holder has not written them yet.
     match file.take(256).read_to_string(&mut text) {

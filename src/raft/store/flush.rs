@@ -12,14 +12,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::types::TypeConfig;
 use vipd_runtime::fault;
 
-use super::core::Core;
+use super::core::StoreCore;
 use super::error::StoreError;
-use super::mark::Mark;
-use super::space::Space;
-use super::stable::Probe;
+use super::mark::SaveMarkFile;
+use super::space::DiskSpaceReserve;
+use super::stable::DiskProbeResult;
 
 /// Called once, with the cause, when something could not be saved. It should terminate the process.
-pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
+pub type FatalErrorHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Syncs sled's file to disk. The real implementation calls fdatasync(2), and tests substitute a failing or slow one.
 pub trait DiskSync: Send {
@@ -37,46 +37,51 @@ impl DiskSync for File {
 
 /// The capacity of the job queue. openraft submits only one vote or truncation at a time, and has few appends in
 /// flight. So the queue fills only if the disk has stalled, in which case callers would have to wait anyway.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// The maximum number of purged keys to remove between two saves. Removing this many takes about a millisecond.
 const SWEEP_KEYS: usize = 64;
 
 /// A unit of work for the flusher thread.
-pub(super) enum Job {
-    Append(Appended),
-    Saved(oneshot::Sender<io::Result<()>>),
+pub(super) enum FlushJob {
+    Append(UnsavedAppend),
+    Save(oneshot::Sender<io::Result<()>>),
     /// Entries were purged, so their cells can be removed.
     Sweep,
     /// Measures the disk's sync time and free space. If the disk has failed, the channel is closed without a result.
-    Probe(oneshot::Sender<Probe>),
+    Probe(oneshot::Sender<DiskProbeResult>),
 }
 
 /// An append that is not saved yet.
-pub(super) struct Appended {
+pub(super) struct UnsavedAppend {
     callback: IOFlushed<TypeConfig>,
-    /// A clone of `Flusher::unsaved`. The append counts as unsaved until this clone is dropped, after `callback` has
+    /// A clone of `FlushThreadHandle::unsaved`. The append counts as unsaved until this clone is dropped, after `callback` has
     /// run.
     unsaved: Arc<()>,
 }
 
 /// The state that the flusher thread needs to make changes durable.
-pub(super) struct Saver {
-    core: Arc<Core>,
+pub(super) struct DiskSaver {
+    core: Arc<StoreCore>,
     disk: Box<dyn DiskSync>,
-    mark: Mark,
-    space: Space,
+    mark: SaveMarkFile,
+    space: DiskSpaceReserve,
 }
 
-impl Saver {
-    pub(super) fn new(core: Arc<Core>, disk: Box<dyn DiskSync>, mark: Mark, space: Space) -> Self {
+impl DiskSaver {
+    pub(super) fn new(
+        core: Arc<StoreCore>,
+        disk: Box<dyn DiskSync>,
+        mark: SaveMarkFile,
+        space: DiskSpaceReserve,
+    ) -> Self {
         Self { core, disk, mark, space }
     }
 
     /// Makes all earlier changes durable, and records that in the mark file. A failed save must not be retried: the
     /// kernel drops pages that it could not write, so a second fsync(2) would succeed although the data is lost.
     pub(super) fn save(&mut self) -> Result<(), StoreError> {
-        self.core.alive()?;
-        let change = self.core.head().change;
+        self.core.check_not_failed()?;
+        let change = self.core.head().change_count;
         let saved = self.try_save(change);
         if let Err(error) = &saved {
             self.core.fail(error);
@@ -87,20 +92,20 @@ impl Saver {
     fn try_save(&mut self, change: u64) -> Result<(), StoreError> {
         fault!("store.save", error(e) => return Err(StoreError::Disk(e)));
         self.space.prepare_save();
-        self.mark.begin(change).map_err(StoreError::Disk)?;
+        self.mark.begin_save(change).map_err(StoreError::Disk)?;
         self.core.db.flush()?;
         fault!("store.fsync.before", error(e) => return Err(StoreError::Disk(e)));
         self.disk.sync().map_err(StoreError::Disk)?;
         fault!("store.fsync.after", error(e) => return Err(StoreError::Disk(e)));
-        self.mark.saved(change).map_err(StoreError::Disk)?;
-        self.core.set_saved(change);
+        self.mark.finish_save(change).map_err(StoreError::Disk)?;
+        self.core.raise_saved_changes(change);
         Ok(())
     }
 
     /// Probes the disk by timing a small synced write. A failure is fatal, just like a failed save. A full disk is
     /// tolerated, because on a copy-on-write file system even an overwrite needs free space.
-    fn probe(&mut self) -> Option<Probe> {
-        self.core.alive().ok()?;
+    fn probe(&mut self) -> Option<DiskProbeResult> {
+        self.core.check_not_failed().ok()?;
         self.space.replenish();
         let begun = Instant::now();
         match self.try_probe() {
@@ -108,7 +113,9 @@ impl Saver {
                 self.core.fail(&error);
                 None
             }
-            Ok(()) | Err(_) => Some(Probe { sync: begun.elapsed(), free_bytes: self.space.free_bytes() }),
+            Ok(()) | Err(_) => {
+                Some(DiskProbeResult { sync_time: begun.elapsed(), free_bytes: self.space.free_bytes() })
+            }
         }
     }
 
@@ -117,29 +124,29 @@ impl Saver {
         self.mark.rewrite().map_err(StoreError::Disk)
     }
 
-    fn run(mut self, mut queue: mpsc::Receiver<Job>) {
-        let mut jobs = Vec::with_capacity(QUEUE);
+    fn run(mut self, mut queue: mpsc::Receiver<FlushJob>) {
+        let mut jobs = Vec::with_capacity(QUEUE_CAPACITY);
         let mut sweeping = false;
         loop {
             if sweeping {
-                while jobs.len() < QUEUE
+                while jobs.len() < QUEUE_CAPACITY
                     && let Ok(job) = queue.try_recv()
                 {
                     jobs.push(job);
                 }
                 sweeping = !queue.is_closed();
-            } else if queue.blocking_recv_many(&mut jobs, QUEUE) == 0 {
+            } else if queue.blocking_recv_many(&mut jobs, QUEUE_CAPACITY) == 0 {
                 return;
             }
-            sweeping |= jobs.iter().any(|job| matches!(job, Job::Sweep));
-            if jobs.iter().any(Job::needs_save) {
+            sweeping |= jobs.iter().any(|job| matches!(job, FlushJob::Sweep));
+            if jobs.iter().any(FlushJob::needs_save) {
                 let saved = self.save();
                 for job in jobs.extract_if(.., |job| job.needs_save()) {
                     job.complete(&saved);
                 }
             }
             for job in jobs.drain(..) {
-                if let Job::Probe(waiter) = job
+                if let FlushJob::Probe(waiter) = job
                     && let Some(probe) = self.probe()
                 {
                     // Sending fails only if the caller has stopped waiting, so ignore the error.
@@ -151,9 +158,9 @@ impl Saver {
     }
 }
 
-impl Job {
+impl FlushJob {
     fn needs_save(&self) -> bool {
-        matches!(self, Job::Append(_) | Job::Saved(_))
+        matches!(self, FlushJob::Append(_) | FlushJob::Save(_))
     }
 
     fn complete(self, saved: &Result<(), StoreError>) {
@@ -162,20 +169,20 @@ impl Job {
             Err(error) => Err(io::Error::other(StoreError::Failed { first: error.to_string() })),
         };
         match self {
-            Job::Append(Appended { callback, unsaved }) => {
+            FlushJob::Append(UnsavedAppend { callback, unsaved }) => {
                 callback.io_completed(outcome);
                 drop(unsaved);
             }
             // Sending fails only if the caller has stopped waiting, so ignore the error.
-            Job::Saved(waiter) => drop(waiter.send(outcome)),
-            Job::Sweep | Job::Probe(_) => {}
+            FlushJob::Save(waiter) => drop(waiter.send(outcome)),
+            FlushJob::Sweep | FlushJob::Probe(_) => {}
         }
     }
 }
 
 /// A handle to the flusher thread. Dropping it blocks until the thread has finished all queued jobs.
-pub(super) struct Flusher {
-    queue: Option<mpsc::Sender<Job>>,
+pub(super) struct FlushThreadHandle {
+    queue: Option<mpsc::Sender<FlushJob>>,
     thread: Option<JoinHandle<()>>,
     /// Counts the unsaved appends: each holds a clone of this `Arc`.
     unsaved: Arc<()>,
@@ -183,9 +190,9 @@ pub(super) struct Flusher {
     waiting: Arc<()>,
 }
 
-impl Flusher {
-    pub(super) fn start(saver: Saver) -> Result<Self, StoreError> {
-        let (queue, jobs) = mpsc::channel(QUEUE);
+impl FlushThreadHandle {
+    pub(super) fn start(saver: DiskSaver) -> Result<Self, StoreError> {
+        let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
         let thread = std::thread::Builder::new().name("store-flush".to_owned());
         let thread = thread.spawn(move || saver.run(jobs)).map_err(StoreError::Thread)?;
         Ok(Self {
@@ -197,7 +204,7 @@ impl Flusher {
     }
 
     /// Submits a job. If the queue is full, this waits without blocking a thread.
-    pub(super) async fn submit(&self, job: Job) -> Result<(), StoreError> {
+    pub(super) async fn submit(&self, job: FlushJob) -> Result<(), StoreError> {
         let gone = || StoreError::Failed { first: "the flusher has ended".to_owned() };
         let queue = self.queue.as_ref().ok_or_else(gone)?;
         queue.send(job).await.map_err(|_| gone())
@@ -205,32 +212,32 @@ impl Flusher {
 
     /// Queues a save. `callback` is invoked once all changes made so far are durable.
     pub(super) async fn append(&self, callback: IOFlushed<TypeConfig>) -> Result<(), StoreError> {
-        self.submit(Job::Append(Appended { callback, unsaved: self.unsaved.clone() })).await
+        self.submit(FlushJob::Append(UnsavedAppend { callback, unsaved: self.unsaved.clone() })).await
     }
 
     /// Returns true if any append has not yet been reported to openraft as saved.
-    pub(super) fn owes(&self) -> bool {
+    pub(super) fn has_unsaved_appends(&self) -> bool {
         Arc::strong_count(&self.unsaved) > 1
     }
 
     /// Returns true if any caller is waiting for a save to finish.
     pub(super) fn is_saving(&self) -> bool {
-        self.owes() || Arc::strong_count(&self.waiting) > 1
+        self.has_unsaved_appends() || Arc::strong_count(&self.waiting) > 1
     }
 
     /// Measures the disk's sync time and free space, once the queued saves have finished. Returns `None` if the disk
     /// has failed.
-    pub(super) async fn probe(&self) -> Option<Probe> {
+    pub(super) async fn probe(&self) -> Option<DiskProbeResult> {
         let (tx, rx) = oneshot::channel();
-        self.submit(Job::Probe(tx)).await.ok()?;
+        self.submit(FlushJob::Probe(tx)).await.ok()?;
         rx.await.ok()
     }
 
     /// Waits until all changes made before this call are durable.
-    pub(super) async fn saved(&self) -> Result<(), StoreError> {
+    pub(super) async fn wait_until_saved(&self) -> Result<(), StoreError> {
         let _waiting = Arc::clone(&self.waiting);
         let (tx, rx) = oneshot::channel();
-        self.submit(Job::Saved(tx)).await?;
+        self.submit(FlushJob::Save(tx)).await?;
         match rx.await {
             Ok(outcome) => outcome.map_err(StoreError::Disk),
             Err(_) => Err(StoreError::Failed { first: "the flusher has ended".to_owned() }),
@@ -238,7 +245,7 @@ impl Flusher {
     }
 }
 
-impl Drop for Flusher {
+impl Drop for FlushThreadHandle {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {

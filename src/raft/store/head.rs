@@ -2,20 +2,20 @@
 
 use prost::Message as _;
 
-use crate::codec::Wire;
+use crate::codec::ProtoConvertible;
 use crate::types::{LogId, Vote};
 use vipd_api::proto;
-use vipd_model::GroupId;
+use vipd_model::ClusterId;
 
 use super::crc::{seal, unseal};
-use super::error::Damage;
+use super::error::StoreDamage;
 
 /// The format version of the data directory. Increment it for any change that an older vipd would misread.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT_VERSION: u32 = 1;
 
 /// Where a blob is, and its length and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct BlobRef {
+pub(super) struct StoreBlobRef {
     pub generation: u64,
     pub len: u64,
     pub crc: u32,
@@ -24,29 +24,29 @@ pub(super) struct BlobRef {
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct Head {
+pub(super) struct StoreHead {
     pub cluster: String,
     pub member: String,
     pub incarnation: u64,
-    pub group: Option<GroupId>,
+    pub cluster_id: Option<ClusterId>,
     pub longest_lease_ms: u64,
     pub vote: Option<Vote>,
     /// The last purged entry.
     pub purged: Option<LogId>,
     /// The link (chained checksum) of the `purged` entry.
-    pub purged_link: u32,
+    pub purged_checksum: u32,
     /// The last entry of the log; the same as `purged` if the log is empty.
     pub last: Option<LogId>,
     /// The link (chained checksum) of the `last` entry.
-    pub link: u32,
-    pub snapshot: Option<BlobRef>,
-    pub forming: Option<BlobRef>,
+    pub last_checksum: u32,
+    pub snapshot: Option<StoreBlobRef>,
+    pub founding_record: Option<StoreBlobRef>,
     /// Counts the changes to the head.
-    pub change: u64,
+    pub change_count: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct StoredBlobRef {
+struct BlobRefProto {
     #[prost(uint64, tag = "1")]
     generation: u64,
     #[prost(uint64, tag = "2")]
@@ -58,7 +58,7 @@ struct StoredBlobRef {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct StoredHead {
+struct StoreHeadProto {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(string, tag = "2")]
@@ -82,38 +82,38 @@ struct StoredHead {
     #[prost(fixed32, tag = "11")]
     link: u32,
     #[prost(message, optional, tag = "12")]
-    snapshot: Option<StoredBlobRef>,
+    snapshot: Option<BlobRefProto>,
     #[prost(message, optional, tag = "13")]
-    forming: Option<StoredBlobRef>,
+    forming: Option<BlobRefProto>,
     #[prost(uint64, tag = "14")]
     change: u64,
 }
 
 /// The result of decoding a head: the head itself, or only its format version if the format is too new to read.
-pub(super) enum Stored {
-    Head(Box<Head>),
-    Newer(u32),
+pub(super) enum DecodedStoreHead {
+    Head(Box<StoreHead>),
+    NewerFormat(u32),
 }
 
 fn log_id(id: Option<LogId>) -> Option<proto::LogId> {
     id.map(|id| proto::LogId { term: id.leader_id.term, index: id.index })
 }
 
-fn blob_ref(blob: Option<BlobRef>) -> Option<StoredBlobRef> {
-    blob.map(|b| StoredBlobRef { generation: b.generation, len: b.len, crc: b.crc, last: log_id(b.last) })
+fn blob_ref(blob: Option<StoreBlobRef>) -> Option<BlobRefProto> {
+    blob.map(|b| BlobRefProto { generation: b.generation, len: b.len, crc: b.crc, last: log_id(b.last) })
 }
 
-fn read<T: Wire>(message: Option<T::Message>) -> Result<Option<T>, Damage> {
-    message.map(T::from_proto).transpose().map_err(|_| Damage::Head)
+fn read<T: ProtoConvertible>(message: Option<T::Message>) -> Result<Option<T>, StoreDamage> {
+    message.map(T::from_proto).transpose().map_err(|_| StoreDamage::Head)
 }
 
-fn read_blob_ref(stored: Option<StoredBlobRef>) -> Result<Option<BlobRef>, Damage> {
+fn read_blob_ref(stored: Option<BlobRefProto>) -> Result<Option<StoreBlobRef>, StoreDamage> {
     let Some(b) = stored else { return Ok(None) };
     let last = read(b.last)?;
-    Ok(Some(BlobRef { generation: b.generation, len: b.len, crc: b.crc, last }))
+    Ok(Some(StoreBlobRef { generation: b.generation, len: b.len, crc: b.crc, last }))
 }
 
-impl Head {
+impl StoreHead {
     /// The head of a new incarnation.
     pub(super) fn new(cluster: String, member: String, incarnation: u64) -> Self {
         Self { cluster, member, incarnation, ..Self::default() }
@@ -121,12 +121,12 @@ impl Head {
 
     /// Encodes the head for storage, prefixed with a checksum.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let stored = StoredHead {
-            format: FORMAT,
+        let stored = StoreHeadProto {
+            format: FORMAT_VERSION,
             cluster: self.cluster.clone(),
             member: self.member.clone(),
             incarnation: self.incarnation,
-            group: self.group.map_or_default(GroupId::to_bytes),
+            group: self.cluster_id.map_or_default(ClusterId::to_bytes),
             longest_lease_ms: self.longest_lease_ms,
             vote: self.vote.map(|v| proto::RaftVote {
                 term: v.leader_id.term,
@@ -134,41 +134,41 @@ impl Head {
                 committed: v.committed,
             }),
             purged: log_id(self.purged),
-            purged_link: self.purged_link,
+            purged_link: self.purged_checksum,
             last: log_id(self.last),
-            link: self.link,
+            link: self.last_checksum,
             snapshot: blob_ref(self.snapshot),
-            forming: blob_ref(self.forming),
-            change: self.change,
+            forming: blob_ref(self.founding_record),
+            change: self.change_count,
         };
         seal(&stored.encode_to_vec())
     }
 
     /// Reads a record that `encode` has made.
-    pub(super) fn decode(sealed: &[u8]) -> Result<Stored, Damage> {
-        let bytes = unseal(sealed).ok_or(Damage::Head)?;
-        let stored = StoredHead::decode(bytes).map_err(|_| Damage::Head)?;
-        if stored.format > FORMAT {
-            return Ok(Stored::Newer(stored.format));
+    pub(super) fn decode(sealed: &[u8]) -> Result<DecodedStoreHead, StoreDamage> {
+        let bytes = unseal(sealed).ok_or(StoreDamage::Head)?;
+        let stored = StoreHeadProto::decode(bytes).map_err(|_| StoreDamage::Head)?;
+        if stored.format > FORMAT_VERSION {
+            return Ok(DecodedStoreHead::NewerFormat(stored.format));
         }
         let group = match stored.group.as_slice() {
             [] => None,
-            bytes => Some(GroupId::from_bytes(bytes).ok_or(Damage::Head)?),
+            bytes => Some(ClusterId::from_bytes(bytes).ok_or(StoreDamage::Head)?),
         };
-        Ok(Stored::Head(Box::new(Self {
+        Ok(DecodedStoreHead::Head(Box::new(Self {
             cluster: stored.cluster,
             member: stored.member,
             incarnation: stored.incarnation,
-            group,
+            cluster_id: group,
             longest_lease_ms: stored.longest_lease_ms,
             vote: read(stored.vote)?,
             purged: read(stored.purged)?,
-            purged_link: stored.purged_link,
+            purged_checksum: stored.purged_link,
             last: read(stored.last)?,
-            link: stored.link,
+            last_checksum: stored.link,
             snapshot: read_blob_ref(stored.snapshot)?,
-            forming: read_blob_ref(stored.forming)?,
-            change: stored.change,
+            founding_record: read_blob_ref(stored.forming)?,
+            change_count: stored.change,
         })))
     }
 }

@@ -10,17 +10,17 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use prost::Message as _;
 
-use crate::codec::Wire;
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::codec::ProtoConvertible;
+use crate::types::{LogId, RaftLogEntry, TypeConfig, Vote};
 use vipd_api::proto;
 use vipd_runtime::fault;
 
-use super::Store;
+use super::RaftStore;
 use super::cells;
-use super::core::{COMMITTED, Core};
+use super::core::{COMMITTED_KEY, StoreCore};
 use super::crc::{seal, unseal};
-use super::error::{Damage, StoreError};
-use super::flush::Job;
+use super::error::{StoreDamage, StoreError};
+use super::flush::FlushJob;
 use super::record;
 
 /// The limit on how many bytes a replication task reads at a time. A batch of this size is far below the message size
@@ -39,32 +39,32 @@ pub(super) fn index_of(key: &[u8]) -> Option<u64> {
 
 /// Reads the log and the vote. There may be any number of readers.
 #[derive(Clone)]
-pub struct LogReader {
-    core: Arc<Core>,
+pub struct StoreLogReader {
+    core: Arc<StoreCore>,
 }
 
-impl Core {
-    fn append(&self, entries: &[Entry]) -> Result<(), StoreError> {
-        self.update(|head| {
+impl StoreCore {
+    fn append(&self, entries: &[RaftLogEntry]) -> Result<(), StoreError> {
+        self.update_head(|head| {
             let mut records = Vec::with_capacity(entries.len());
-            let (mut last, mut link) = (head.last, head.link);
+            let (mut last, mut link) = (head.last, head.last_checksum);
             for entry in entries {
                 let found = entry.log_id.index;
                 if last.is_some_and(|last| last.index + 1 != found) {
-                    return Err(StoreError::Hole { found, last: last.map(|id| id.index) });
+                    return Err(StoreError::LogGap { found, last: last.map(|id| id.index) });
                 }
                 let (record, next) = record::encode(entry, link)?;
                 records.push((found, record));
                 (last, link) = (Some(entry.log_id), next);
             }
             for (index, record) in records {
-                self.write(cells::put(&self.log, &log_key(index), &record))?;
+                self.check_write(cells::put(&self.log, &log_key(index), &record))?;
             }
             // If there is no vote yet, store openraft's default vote. openraft's `initialize` writes its entry before
             // any vote, and vipd refuses to open a store that has a log but no vote (FAULTS 15).
             let incarnation = head.incarnation;
             head.vote.get_or_insert_with(|| Vote::new(0, incarnation));
-            (head.last, head.link) = (last, link);
+            (head.last, head.last_checksum) = (last, link);
             Ok(())
         })
     }
@@ -76,17 +76,17 @@ impl Core {
             return Ok(());
         }
         let link = if keep == head.purged {
-            head.purged_link
+            head.purged_checksum
         } else {
-            self.record(keep.map_or(0, |id| id.index))?.link
+            self.read_record(keep.map_or(0, |id| id.index))?.checksum
         };
-        self.update(|head| {
-            (head.last, head.link) = (keep, link);
+        self.update_head(|head| {
+            (head.last, head.last_checksum) = (keep, link);
             Ok(())
         })?;
         for key in self.log.range(log_key(keep.next_index())..).keys() {
-            let key = self.write(key)?;
-            self.write(self.log.remove(key))?;
+            let key = self.check_write(key)?;
+            self.check_write(self.log.remove(key))?;
         }
         Ok(())
     }
@@ -98,17 +98,17 @@ impl Core {
         }
         let last = head.last.map(|id| id.index);
         let link = if last > Some(upto.index) {
-            self.record(upto.index + 1)?.before
+            self.read_record(upto.index + 1)?.previous_checksum
         } else if last == Some(upto.index) {
-            head.link
+            head.last_checksum
         } else {
             // Restart the checksum chain. The next entry follows a snapshot, so it has no previous entry to link to.
             0
         };
-        self.update(|head| {
-            (head.purged, head.purged_link) = (Some(upto), link);
+        self.update_head(|head| {
+            (head.purged, head.purged_checksum) = (Some(upto), link);
             if last <= Some(upto.index) {
-                (head.last, head.link) = (Some(upto), link);
+                (head.last, head.last_checksum) = (Some(upto), link);
             }
             Ok(())
         })
@@ -120,7 +120,7 @@ impl Core {
         let mut left = keys;
         for key in self.log.range(..log_key(end)).keys().take(keys) {
             let removed = key.and_then(|key| self.log.remove(key));
-            if self.write(removed).is_err() {
+            if self.check_write(removed).is_err() {
                 return false;
             }
             left -= 1;
@@ -128,20 +128,20 @@ impl Core {
         left == 0
     }
 
-    fn record(&self, index: u64) -> Result<record::Record, StoreError> {
+    fn read_record(&self, index: u64) -> Result<record::StoredLogEntry, StoreError> {
         let bytes = cells::get(&self.log, &log_key(index))?;
         if bytes.is_empty() {
-            return Err(self.damaged(Damage::Hole { index }));
+            return Err(self.damaged(StoreDamage::MissingEntry { index }));
         }
         record::decode(index, &bytes).map_err(|damage| self.damaged(damage))
     }
 
     /// Returns the log entries in `start..end`. Stops early once their total size exceeds `max_bytes`.
-    fn entries(&self, start: u64, end: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
+    fn read_entries(&self, start: u64, end: u64, max_bytes: usize) -> Result<Vec<RaftLogEntry>, StoreError> {
         let head = self.head();
         let start = start.max(head.purged.next_index());
         let end = end.min(head.last.next_index());
-        let mut entries: Vec<Entry> = Vec::new();
+        let mut entries: Vec<RaftLogEntry> = Vec::new();
         let mut bytes = 0;
         let mut index = start;
         while index < end && bytes <= max_bytes {
@@ -151,7 +151,7 @@ impl Core {
                 let record = record::decode(index, &record);
                 entries.push(record.map_err(|damage| self.damaged(damage))?.entry);
             } else if !entries.is_empty() || self.is_hole(index)? {
-                return Err(self.damaged(Damage::Hole { index }));
+                return Err(self.damaged(StoreDamage::MissingEntry { index }));
             }
             index += 1;
         }
@@ -169,11 +169,11 @@ impl Core {
     }
 }
 
-impl RaftLogReader<TypeConfig> for LogReader {
+impl RaftLogReader<TypeConfig> for StoreLogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<RaftLogEntry>, io::Error> {
         let start = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index.saturating_add(1),
@@ -184,11 +184,15 @@ impl RaftLogReader<TypeConfig> for LogReader {
             Bound::Excluded(index) => *index,
             Bound::Unbounded => u64::MAX,
         };
-        Ok(self.core.entries(start, end, usize::MAX)?)
+        Ok(self.core.read_entries(start, end, usize::MAX)?)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.core.entries(start, end, READ_BYTES)?)
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<RaftLogEntry>, io::Error> {
+        Ok(self.core.read_entries(start, end, READ_BYTES)?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -196,16 +200,16 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Store {
-    type LogReader = LogReader;
+impl RaftLogStorage<TypeConfig> for RaftStore {
+    type LogReader = StoreLogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let head = self.core.head();
         Ok(LogState { last_purged_log_id: head.purged, last_log_id: head.last })
     }
 
-    async fn get_log_reader(&mut self) -> LogReader {
-        LogReader { core: self.core.clone() }
+    async fn get_log_reader(&mut self) -> StoreLogReader {
+        StoreLogReader { core: self.core.clone() }
     }
 
     /// Saves `vote`. A vote that this member casts is synced to disk before any other member learns of it.
@@ -218,12 +222,12 @@ impl RaftLogStorage<TypeConfig> for Store {
     /// There is one exception: a committed vote is synced at once if any log entries are still unsaved. This is
     /// necessary because openraft assumes that all earlier writes are durable when `save_vote` returns.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.core.update(|head| {
+        self.core.update_head(|head| {
             head.vote = Some(*vote);
             Ok(())
         })?;
-        if !vote.is_committed() || self.flusher.owes() {
-            self.flusher.saved().await?;
+        if !vote.is_committed() || self.flusher.has_unsaved_appends() {
+            self.flusher.wait_until_saved().await?;
         }
         fault!(wait "store.vote.saved");
         Ok(())
@@ -232,16 +236,16 @@ impl RaftLogStorage<TypeConfig> for Store {
     /// Stores the commit position as a hint, which keeps openraft from serving an older ledger after a restart. The
     /// hint becomes durable with the next save.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.core.alive()?;
+        self.core.check_not_failed()?;
         let Some(committed) = committed else { return Ok(()) };
         let message = committed.to_proto().map_err(StoreError::Codec)?;
         let bytes = seal(&message.encode_to_vec());
-        self.core.write(self.core.meta.insert(COMMITTED, bytes))?;
+        self.core.check_write(self.core.meta.insert(COMMITTED_KEY, bytes))?;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let Some(sealed) = self.core.meta.get(COMMITTED).map_err(StoreError::Sled)? else {
+        let Some(sealed) = self.core.meta.get(COMMITTED_KEY).map_err(StoreError::Sled)? else {
             return Ok(None);
         };
         let message = unseal(&sealed).and_then(|bytes| proto::LogId::decode(bytes).ok());
@@ -250,21 +254,21 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftLogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<RaftLogEntry> = entries.into_iter().collect();
         self.core.append(&entries)?;
         Ok(self.flusher.append(callback).await?)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.core.truncate_after(last_log_id)?;
-        Ok(self.flusher.saved().await?)
+        Ok(self.flusher.wait_until_saved().await?)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.core.purge(log_id)?;
-        Ok(self.flusher.submit(Job::Sweep).await?)
+        Ok(self.flusher.submit(FlushJob::Sweep).await?)
     }
 }

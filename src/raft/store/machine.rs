@@ -18,7 +18,7 @@ use super::error::StoreError;
 
 /// The ledger, with the `index` and `term` of the last applied entry. Both are zero until an entry is applied.
 #[derive(Clone, Debug, Default)]
-pub struct Applied {
+pub struct AppliedLedger {
     pub ledger: Arc<Ledger>,
     pub index: u64,
     pub term: u64,
@@ -28,19 +28,19 @@ pub struct Applied {
 pub struct LedgerStateMachine {
     store: Arc<dyn DurableState>,
     ledger: Arc<Ledger>,
-    last: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
-    applied: watch::Sender<Applied>,
+    applied: watch::Sender<AppliedLedger>,
 }
 
 impl LedgerStateMachine {
     /// Creates the state machine, and restores the ledger from the stored snapshot if there is one.
     pub fn new(store: Arc<dyn DurableState>) -> Result<Self, StoreError> {
-        let (applied, _) = watch::channel(Applied::default());
+        let (applied, _) = watch::channel(AppliedLedger::default());
         let mut machine = Self {
             store: Arc::clone(&store),
             ledger: Arc::default(),
-            last: None,
+            last_applied: None,
             membership: StoredMembership::default(),
             applied,
         };
@@ -53,29 +53,29 @@ impl LedgerStateMachine {
 
     /// Returns a receiver for the ledger, which is updated after each batch of entries. A proposal completes only after
     /// its batch has been published here.
-    pub fn applied(&self) -> watch::Receiver<Applied> {
+    pub fn applied(&self) -> watch::Receiver<AppliedLedger> {
         self.applied.subscribe()
     }
 
     fn replace(&mut self, ledger: Ledger, meta: &SnapshotMeta) {
         self.ledger = Arc::new(ledger);
-        self.last = meta.last_log_id;
+        self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.publish();
     }
 
     fn publish(&self) {
-        let (term, index) = self.last.map_or((0, 0), |id| (id.leader_id.term, id.index));
-        self.applied.send_replace(Applied { ledger: self.ledger.clone(), index, term });
+        let (term, index) = self.last_applied.map_or((0, 0), |id| (id.leader_id.term, id.index));
+        self.applied.send_replace(AppliedLedger { ledger: self.ledger.clone(), index, term });
     }
 }
 
 impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
     type SnapshotData = Vec<u8>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = LedgerSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok((self.last, self.membership.clone()))
+        Ok((self.last_applied, self.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -111,7 +111,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
                     self.membership = StoredMembership::new(Some(id), membership);
                 }
             }
-            self.last = Some(id);
+            self.last_applied = Some(id);
             if gone {
                 // A member was removed. Take a snapshot, so that the removal is known immediately after a restart.
                 // Otherwise anyone with the removed member's key could request votes until this member learns how much
@@ -127,9 +127,9 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         outcome
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        let meta = SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        Builder { store: Arc::clone(&self.store), ledger: self.ledger.clone(), meta }
+    async fn get_snapshot_builder(&mut self) -> LedgerSnapshotBuilder {
+        let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
+        LedgerSnapshotBuilder { store: Arc::clone(&self.store), ledger: self.ledger.clone(), meta }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> Result<(), io::Error> {
@@ -145,13 +145,13 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 }
 
 /// Makes a snapshot of the ledger as it was when the builder was created.
-pub struct Builder {
+pub struct LedgerSnapshotBuilder {
     store: Arc<dyn DurableState>,
     ledger: Arc<Ledger>,
     meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

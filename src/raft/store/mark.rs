@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use super::crc::crc32;
-use super::head::FORMAT;
+use super::head::FORMAT_VERSION;
 
 /// The mark has two slots, both within one disk sector. They are written alternately, so a torn write to one slot
 /// leaves the other intact.
@@ -21,69 +21,69 @@ const MAGIC: [u8; 4] = *b"vipd";
 const USED_BYTES: usize = 36;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Marked {
+pub(super) struct SaveMark {
     pub incarnation: u64,
     /// The value of `Head::change` when the last save began.
-    pub begun: u64,
+    pub begun_change: u64,
     /// The highest value of `Head::change` that this member may have reported as saved.
-    pub saved: u64,
+    pub saved_change: u64,
 }
 
 /// The result of reading the mark file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Found {
+pub(super) enum SaveMarkContents {
     /// Nothing was written yet.
-    Nothing,
-    Marked(Marked),
-    Newer(u32),
+    Empty,
+    Valid(SaveMark),
+    NewerFormat(u32),
     Unreadable,
 }
 
 #[derive(Debug)]
-pub(super) struct Mark {
+pub(super) struct SaveMarkFile {
     file: File,
-    marked: Marked,
+    current: SaveMark,
     writes: u64,
 }
 
-impl Marked {
+impl SaveMark {
     fn encode(&self) -> Vec<u8> {
         let mut slot = MAGIC.to_vec();
-        slot.extend_from_slice(&FORMAT.to_le_bytes());
-        for number in [self.incarnation, self.begun, self.saved] {
+        slot.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        for number in [self.incarnation, self.begun_change, self.saved_change] {
             slot.extend_from_slice(&number.to_le_bytes());
         }
         slot.extend_from_slice(&crc32(0, &slot).to_le_bytes());
         slot
     }
 
-    fn decode(slot: &[u8]) -> Found {
+    fn decode(slot: &[u8]) -> SaveMarkContents {
         let mut rest = slot.get(..USED_BYTES).unwrap_or(slot);
         if rest.iter().all(|byte| *byte == 0) {
-            return Found::Nothing;
+            return SaveMarkContents::Empty;
         }
         let sealed = rest;
         let (Some(magic), Some(format)) = (take(&mut rest), take(&mut rest)) else {
-            return Found::Unreadable;
+            return SaveMarkContents::Unreadable;
         };
         if magic != MAGIC {
-            return Found::Unreadable;
+            return SaveMarkContents::Unreadable;
         }
         let format = u32::from_le_bytes(format);
-        if format > FORMAT {
-            return Found::Newer(format);
+        if format > FORMAT_VERSION {
+            return SaveMarkContents::NewerFormat(format);
         }
         let numbers = (take(&mut rest), take(&mut rest), take(&mut rest), take(&mut rest));
         let (Some(incarnation), Some(begun), Some(saved), Some(crc)) = numbers else {
-            return Found::Unreadable;
+            return SaveMarkContents::Unreadable;
         };
         if sealed.get(..USED_BYTES - 4).map(|bytes| crc32(0, bytes)) != Some(u32::from_le_bytes(crc)) {
-            return Found::Unreadable;
+            return SaveMarkContents::Unreadable;
         }
-        Found::Marked(Self {
+        SaveMarkContents::Valid(Self {
             incarnation: u64::from_le_bytes(incarnation),
-            begun: u64::from_le_bytes(begun),
-            saved: u64::from_le_bytes(saved),
+            begun_change: u64::from_le_bytes(begun),
+            saved_change: u64::from_le_bytes(saved),
         })
     }
 }
@@ -95,55 +95,64 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 /// Returns the more recently written of the two slots.
-fn later(one: Found, other: Found) -> Found {
+fn pick_newer(one: SaveMarkContents, other: SaveMarkContents) -> SaveMarkContents {
     match (one, other) {
-        (Found::Newer(format), _) | (_, Found::Newer(format)) => Found::Newer(format),
-        (Found::Marked(a), Found::Marked(b)) => {
-            Found::Marked(if (b.saved, b.begun) > (a.saved, a.begun) { b } else { a })
+        (SaveMarkContents::NewerFormat(format), _) | (_, SaveMarkContents::NewerFormat(format)) => {
+            SaveMarkContents::NewerFormat(format)
         }
-        (Found::Marked(marked), Found::Nothing | Found::Unreadable)
-        | (Found::Nothing | Found::Unreadable, Found::Marked(marked)) => Found::Marked(marked),
-        (Found::Nothing, Found::Nothing) => Found::Nothing,
-        (Found::Unreadable, Found::Nothing | Found::Unreadable) | (Found::Nothing, Found::Unreadable) => {
-            Found::Unreadable
+        (SaveMarkContents::Valid(a), SaveMarkContents::Valid(b)) => {
+            SaveMarkContents::Valid(if (b.saved_change, b.begun_change) > (a.saved_change, a.begun_change) {
+                b
+            } else {
+                a
+            })
         }
+        (SaveMarkContents::Valid(marked), SaveMarkContents::Empty | SaveMarkContents::Unreadable)
+        | (SaveMarkContents::Empty | SaveMarkContents::Unreadable, SaveMarkContents::Valid(marked)) => {
+            SaveMarkContents::Valid(marked)
+        }
+        (SaveMarkContents::Empty, SaveMarkContents::Empty) => SaveMarkContents::Empty,
+        (SaveMarkContents::Unreadable, SaveMarkContents::Empty | SaveMarkContents::Unreadable)
+        | (SaveMarkContents::Empty, SaveMarkContents::Unreadable) => SaveMarkContents::Unreadable,
     }
 }
 
-impl Mark {
+impl SaveMarkFile {
     /// Opens the mark in `dir`, or creates an empty one.
-    pub(super) fn open(dir: &Path) -> io::Result<(Self, Found)> {
+    pub(super) fn open(dir: &Path) -> io::Result<(Self, SaveMarkContents)> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(dir.join("mark"))?;
         let mut bytes = Vec::new();
         (&file).take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes)?;
         let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
-        let found = later(Marked::decode(one), Marked::decode(other));
+        let found = pick_newer(SaveMark::decode(one), SaveMark::decode(other));
         let marked = match found {
-            Found::Marked(marked) => marked,
-            Found::Nothing | Found::Newer(_) | Found::Unreadable => Marked::default(),
+            SaveMarkContents::Valid(marked) => marked,
+            SaveMarkContents::Empty | SaveMarkContents::NewerFormat(_) | SaveMarkContents::Unreadable => {
+                SaveMark::default()
+            }
         };
-        Ok((Self { file, marked, writes: 0 }, found))
+        Ok((Self { file, current: marked, writes: 0 }, found))
     }
 
     /// Resets the mark for a new `incarnation`, and syncs it to disk.
     pub(super) fn reset(&mut self, incarnation: u64) -> io::Result<()> {
-        self.marked = Marked { incarnation, begun: 0, saved: 0 };
+        self.current = SaveMark { incarnation, begun_change: 0, saved_change: 0 };
         self.write()?;
         self.write()?;
         self.file.sync_all()
     }
 
     /// Records the start of a save that covers all changes up to number `change`.
-    pub(super) fn begin(&mut self, change: u64) -> io::Result<()> {
-        self.marked.begun = change;
+    pub(super) fn begin_save(&mut self, change: u64) -> io::Result<()> {
+        self.current.begun_change = change;
         self.write()
     }
 
     /// Records that all changes up to number `change` are saved.
-    pub(super) fn saved(&mut self, change: u64) -> io::Result<()> {
-        self.marked.saved = change;
+    pub(super) fn finish_save(&mut self, change: u64) -> io::Result<()> {
+        self.current.saved_change = change;
         self.write()
     }
 
@@ -156,7 +165,7 @@ impl Mark {
     fn write(&mut self) -> io::Result<()> {
         let slot = (self.writes % 2) * SLOT_BYTES as u64;
         self.writes = self.writes.wrapping_add(1);
-        self.file.write_all_at(&self.marked.encode(), slot)
+        self.file.write_all_at(&self.current.encode(), slot)
     }
 }
 
@@ -165,20 +174,20 @@ impl Mark {
 #[cfg(debug_assertions)]
 pub(super) fn fuzz(bytes: &[u8]) {
     let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
-    let _: Found = later(Marked::decode(one), Marked::decode(other));
+    let _: SaveMarkContents = pick_newer(SaveMark::decode(one), SaveMark::decode(other));
     let mut sealed = one.get(..USED_BYTES - 4).unwrap_or(one).to_vec();
     sealed.extend_from_slice(&crc32(0, &sealed).to_le_bytes());
-    if let Found::Marked(marked) = Marked::decode(&sealed) {
-        assert_eq!(Marked::decode(&marked.encode()), Found::Marked(marked));
+    if let SaveMarkContents::Valid(marked) = SaveMark::decode(&sealed) {
+        assert_eq!(SaveMark::decode(&marked.encode()), SaveMarkContents::Valid(marked));
     }
 }
 
-/// Returns an example mark file with both slots filled, in the layout that `Mark::write` produces.
+/// Returns an example mark file with both slots filled, in the layout that `SaveMarkFile::write` produces.
 #[cfg(any(test, debug_assertions))]
 pub(super) fn example() -> Vec<u8> {
-    let mut slots = Marked { incarnation: 99, begun: 812, saved: 811 }.encode();
+    let mut slots = SaveMark { incarnation: 99, begun_change: 812, saved_change: 811 }.encode();
     slots.resize(SLOT_BYTES, 0);
-    slots.extend(Marked { incarnation: 99, begun: 812, saved: 812 }.encode());
+    slots.extend(SaveMark { incarnation: 99, begun_change: 812, saved_change: 812 }.encode());
     slots
 }
 
@@ -186,30 +195,30 @@ pub(super) fn example() -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn reread(dir: &Path) -> Found {
-        Mark::open(dir).unwrap().1
+    fn reread(dir: &Path) -> SaveMarkContents {
+        SaveMarkFile::open(dir).unwrap().1
     }
 
     #[test]
     fn the_latest_intact_slot_counts() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut mark, found) = Mark::open(dir.path()).unwrap();
-        assert_eq!(found, Found::Nothing);
+        let (mut mark, found) = SaveMarkFile::open(dir.path()).unwrap();
+        assert_eq!(found, SaveMarkContents::Empty);
         mark.reset(7).unwrap();
-        mark.begin(1).unwrap();
-        mark.saved(1).unwrap();
-        mark.begin(2).unwrap();
-        let begun = Marked { incarnation: 7, begun: 2, saved: 1 };
-        assert_eq!(reread(dir.path()), Found::Marked(begun));
+        mark.begin_save(1).unwrap();
+        mark.finish_save(1).unwrap();
+        mark.begin_save(2).unwrap();
+        let begun = SaveMark { incarnation: 7, begun_change: 2, saved_change: 1 };
+        assert_eq!(reread(dir.path()), SaveMarkContents::Valid(begun));
         let path = dir.path().join("mark");
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[10] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        let saved = Marked { incarnation: 7, begun: 1, saved: 1 };
-        assert_eq!(reread(dir.path()), Found::Marked(saved));
+        let saved = SaveMark { incarnation: 7, begun_change: 1, saved_change: 1 };
+        assert_eq!(reread(dir.path()), SaveMarkContents::Valid(saved));
         bytes[SLOT_BYTES + 10] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        assert_eq!(reread(dir.path()), Found::Unreadable);
+        assert_eq!(reread(dir.path()), SaveMarkContents::Unreadable);
     }
 
     #[test]
@@ -219,6 +228,6 @@ mod tests {
         slot.extend_from_slice(&9_u32.to_le_bytes());
         slot.push(1);
         std::fs::write(dir.path().join("mark"), &slot).unwrap();
-        assert_eq!(reread(dir.path()), Found::Newer(9));
+        assert_eq!(reread(dir.path()), SaveMarkContents::NewerFormat(9));
     }
 }

@@ -49,33 +49,38 @@ use std::sync::Arc;
 
 use vipd_model::Name;
 
-pub use self::error::{Damage, StoreError};
-pub use self::flush::{DiskSync, OnFatal};
-pub use self::log::LogReader;
-pub use self::machine::{Applied, Builder, LedgerStateMachine};
+pub use self::error::{StoreDamage, StoreError};
+pub use self::flush::{DiskSync, FatalErrorHandler};
+pub use self::log::StoreLogReader;
+pub use self::machine::{AppliedLedger, LedgerSnapshotBuilder, LedgerStateMachine};
 pub use self::monitor::monitor_disk;
-pub use self::stable::{DurableState, Probe};
+pub use self::stable::{DiskProbeResult, DurableState};
 
-use self::core::Core;
-use self::flush::{Flusher, Saver};
-use self::space::Space;
+use self::core::StoreCore;
+use self::flush::{DiskSaver, FlushThreadHandle};
+use self::space::DiskSpaceReserve;
 
 /// A handle to a member's open data directory. Cheap to clone. Dropping the last clone waits for saves in progress, and
 /// releases the directory.
 #[derive(Clone)]
-pub struct Store {
+pub struct RaftStore {
     // Declared first, so that the flusher thread has released its reference to `core` before `core` is dropped.
-    flusher: Arc<Flusher>,
-    core: Arc<Core>,
+    flusher: Arc<FlushThreadHandle>,
+    core: Arc<StoreCore>,
 }
 
-impl Store {
+impl RaftStore {
     /// Opens the store in `dir`, creating it if necessary. This call blocks, and its duration grows with the length of
     /// the log.
     ///
     /// `on_fatal` is called once, with the cause, when something could not be saved. It should terminate the process.
     /// Even if the process keeps running, the store acknowledges no further writes (FAULTS 12).
-    pub fn open(dir: &Path, cluster: &Name, member: &Name, on_fatal: OnFatal) -> Result<Self, StoreError> {
+    pub fn open(
+        dir: &Path,
+        cluster: &Name,
+        member: &Name,
+        on_fatal: FatalErrorHandler,
+    ) -> Result<Self, StoreError> {
         Self::open_with(dir, cluster, member, on_fatal, |file| Box::new(file))
     }
 
@@ -84,22 +89,22 @@ impl Store {
         dir: &Path,
         cluster: &Name,
         member: &Name,
-        on_fatal: OnFatal,
+        on_fatal: FatalErrorHandler,
         disk: impl FnOnce(File) -> Box<dyn DiskSync>,
     ) -> Result<Self, StoreError> {
-        let (core, mark) = Core::open(dir, cluster, member, on_fatal)?;
+        let (core, mark) = StoreCore::open(dir, cluster, member, on_fatal)?;
         let file = File::open(dir::db_file(dir)).map_err(StoreError::unwritable(dir))?;
-        let space = Space::open(dir).map_err(StoreError::unwritable(dir))?;
+        let space = DiskSpaceReserve::open(dir).map_err(StoreError::unwritable(dir))?;
         let core = Arc::new(core);
-        let mut saver = Saver::new(core.clone(), disk(file), mark, space);
+        let mut saver = DiskSaver::new(core.clone(), disk(file), mark, space);
         // Sync the data that was just loaded, because from now on it is treated as durable. If the previous process was
         // killed between sled's flush and fdatasync(2), its last data is only in the kernel's cache.
         saver.save()?;
-        dir::unmark(dir, dir::DIVERGED)?;
-        if core.fresh {
+        dir::remove_marker(dir, dir::DIVERGED_MARKER)?;
+        if core.is_fresh {
             dir::sync_created(dir)?;
         }
-        Ok(Self { flusher: Arc::new(Flusher::start(saver)?), core })
+        Ok(Self { flusher: Arc::new(FlushThreadHandle::start(saver)?), core })
     }
 }
 

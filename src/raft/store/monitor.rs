@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::stable::{DurableState, Probe};
+use super::stable::{DiskProbeResult, DurableState};
 use vipd_engine::decide::Event;
-use vipd_model::Disk;
+use vipd_model::DiskMeasurements;
 use vipd_model::disk::STALLED_SYNC;
 use vipd_runtime as runtime;
 
@@ -25,10 +25,10 @@ const RECENT_SYNCS: usize = 3;
 /// A save that has waited this long counts as failed. While a save hangs, Raft makes no progress and its queues grow.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Probes the disk in a loop, and sends [`Event::Disk`] after each probe. Once a probe has hung for `STALLED_SYNC`, the
+/// Probes the disk in a loop, and sends [`Event::DiskMeasurements`] after each probe. Once a probe has hung for `STALLED_SYNC`, the
 /// event is also sent every second. The loop stops if the store can no longer be probed.
 pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Event>) {
-    let mut monitor = Monitor::default();
+    let mut monitor = DiskMonitor::default();
     loop {
         let mut pending = store.probe();
         let probe = loop {
@@ -54,20 +54,20 @@ pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Eve
 }
 
 #[derive(Default)]
-struct Monitor {
-    disk: Disk,
+struct DiskMonitor {
+    disk: DiskMeasurements,
     /// The durations of the last syncs, oldest first.
-    recent: [Duration; RECENT_SYNCS],
+    recent_syncs: [Duration; RECENT_SYNCS],
     /// How long a save has been waiting during the current probe. Saves and probes share one queue.
     save_pending: Duration,
 }
 
-impl Monitor {
-    fn on_probed(&mut self, probe: Probe) {
-        let [_, older, newer] = self.recent;
-        self.recent = [older, newer, probe.sync];
-        let sync = self.recent.into_iter().min().unwrap_or_default();
-        self.disk = Disk { sync, pending: Duration::ZERO, free_bytes: probe.free_bytes };
+impl DiskMonitor {
+    fn on_probed(&mut self, probe: DiskProbeResult) {
+        let [_, older, newer] = self.recent_syncs;
+        self.recent_syncs = [older, newer, probe.sync_time];
+        let sync = self.recent_syncs.into_iter().min().unwrap_or_default();
+        self.disk = DiskMeasurements { sync, pending: Duration::ZERO, free_bytes: probe.free_bytes };
         self.save_pending = Duration::ZERO;
     }
 
@@ -89,9 +89,9 @@ mod tests {
     use vipd_model::DiskProblem;
 
     fn after_syncs(millis: &[u64]) -> Option<DiskProblem> {
-        let mut monitor = Monitor::default();
+        let mut monitor = DiskMonitor::default();
         for ms in millis {
-            monitor.on_probed(Probe { sync: Duration::from_millis(*ms), free_bytes: None });
+            monitor.on_probed(DiskProbeResult { sync_time: Duration::from_millis(*ms), free_bytes: None });
         }
         monitor.disk.problem()
     }
@@ -106,14 +106,14 @@ mod tests {
 
     #[test]
     fn only_pending_saves_time_out() {
-        let mut monitor = Monitor::default();
+        let mut monitor = DiskMonitor::default();
         (0..100).for_each(|_| monitor.on_still_pending(false));
         assert_eq!(monitor.disk.problem(), Some(DiskProblem::Stalled(Duration::from_secs(100))));
         (0..29).for_each(|_| monitor.on_still_pending(true));
         assert!(!monitor.has_save_timed_out());
         monitor.on_still_pending(true);
         assert!(monitor.has_save_timed_out());
-        monitor.on_probed(Probe { sync: Duration::from_secs(130), free_bytes: None });
+        monitor.on_probed(DiskProbeResult { sync_time: Duration::from_secs(130), free_bytes: None });
         assert!(!monitor.has_save_timed_out() && monitor.disk.problem().is_none());
     }
 }

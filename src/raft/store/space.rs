@@ -30,19 +30,19 @@ const AHEAD_BYTES: u64 = 16 * STEP_BYTES;
 
 const RESERVE_BYTES: u64 = 16 * STEP_BYTES;
 
-pub(super) struct Space {
+pub(super) struct DiskSpaceReserve {
     /// sled's file.
     db: File,
     /// The reserve file; `None` if the disk was too full to create it.
     reserve: Option<File>,
 }
 
-impl Space {
+impl DiskSpaceReserve {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let db = OpenOptions::new().write(true).open(dir::db_file(dir))?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false).mode(0o600);
-        Ok(Self { db, reserve: options.open(dir::reserve(dir)).ok() })
+        Ok(Self { db, reserve: options.open(dir::reserve_file(dir)).ok() })
     }
 
     /// Returns the free space on the file system that is available to vipd's user, in bytes.
@@ -97,7 +97,7 @@ impl Space {
 /// Shrinks the reserve by one segment if the disk is full, because sled writes a small file when it opens. If another
 /// program takes the freed space first, startup waits until the disk has room.
 pub(super) fn prepare_open(dir: &Path) {
-    let Ok(reserve) = OpenOptions::new().write(true).open(dir::reserve(dir)) else { return };
+    let Ok(reserve) = OpenOptions::new().write(true).open(dir::reserve_file(dir)) else { return };
     if free_bytes(&reserve).is_some_and(|free| free < STEP_BYTES) {
         release_step(&reserve);
     }

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::codec::{SnapshotPush, Wire};
+use crate::codec::{ProtoConvertible, SnapshotMessage};
 use crate::types::{Snapshot, SnapshotMeta};
 use vipd_config::file;
 use vipd_engine::ledger::Ledger;
-use vipd_model::{GroupId, Incarnation};
+use vipd_model::{ClusterId, Incarnation};
 
-use super::Store;
-use super::blob::Kind;
+use super::RaftStore;
+use super::blob::StoreBlobKind;
 use super::dir;
-use super::error::{Damage, StoreError};
+use super::error::{StoreDamage, StoreError};
 
 /// One measurement of the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Probe {
+pub struct DiskProbeResult {
     /// How long it took to sync a small write.
-    pub sync: Duration,
+    pub sync_time: Duration,
     /// The free space of the file system; `None` if it is not known.
     pub free_bytes: Option<u64>,
 }
@@ -77,7 +77,7 @@ pub trait DurableState: Send + Sync + 'static {
 
     /// Measures the disk by syncing a small write, which is queued behind pending saves. Returns `None` if this store
     /// does not support probing, or has failed.
-    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+    fn probe(&self) -> BoxFuture<'_, Option<DiskProbeResult>> {
         Box::pin(std::future::ready(None))
     }
 
@@ -90,10 +90,10 @@ pub trait DurableState: Send + Sync + 'static {
     fn give_up(&self, _waited: Duration) {}
 
     /// The cluster that this incarnation belongs to.
-    fn group(&self) -> Option<GroupId>;
+    fn group(&self) -> Option<ClusterId>;
 
     /// Records that this incarnation belongs to `group`. Fails if the log already has entries from a different cluster.
-    fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn set_group(&self, group: ClusterId) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Returns the founding record stored by [`set_forming`](Self::set_forming).
     fn forming(&self) -> Option<Vec<u8>>;
@@ -122,13 +122,13 @@ pub trait DurableState: Send + Sync + 'static {
     fn no_ledger(&self) -> StoreError;
 }
 
-impl DurableState for Store {
+impl DurableState for RaftStore {
     fn incarnation(&self) -> Incarnation {
         Incarnation(self.core.head().incarnation)
     }
 
     fn is_fresh(&self) -> bool {
-        self.core.fresh
+        self.core.is_fresh
     }
 
     fn log_is_empty(&self) -> bool {
@@ -136,21 +136,21 @@ impl DurableState for Store {
     }
 
     fn saved_changes(&self) -> u64 {
-        self.core.saved()
+        self.core.saved_changes()
     }
 
     fn abandon(&self) -> Result<(), StoreError> {
-        dir::mark(&self.core.dir, dir::ABANDONED)
+        dir::create_marker(&self.core.dir, dir::ABANDONED_MARKER)
     }
 
     fn raise_saved_changes(&self, count: u64) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            self.core.update(|head| {
+            self.core.update_head(|head| {
                 // The count comes from another member, and has to leave room for all later changes.
-                head.change = head.change.max(count.min(u64::MAX / 2));
+                head.change_count = head.change_count.max(count.min(u64::MAX / 2));
                 Ok(())
             })?;
-            self.flusher.saved().await
+            self.flusher.wait_until_saved().await
         })
     }
 
@@ -159,7 +159,7 @@ impl DurableState for Store {
     }
 
     fn drop_log(&self) -> Result<(), StoreError> {
-        dir::mark(&self.core.dir, dir::DIVERGED)
+        dir::create_marker(&self.core.dir, dir::DIVERGED_MARKER)
     }
 
     fn set_ledger_aside(&self, ledger: &Ledger) -> io::Result<()> {
@@ -173,7 +173,7 @@ impl DurableState for Store {
         serde_json::from_slice(&std::fs::read(self.core.dir.join(dir::DROPPED_LEDGER)).ok()?).ok()
     }
 
-    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+    fn probe(&self) -> BoxFuture<'_, Option<DiskProbeResult>> {
         Box::pin(self.flusher.probe())
     }
 
@@ -185,31 +185,33 @@ impl DurableState for Store {
         self.core.fail(&StoreError::Hung(waited));
     }
 
-    fn group(&self) -> Option<GroupId> {
-        self.core.head().group
+    fn group(&self) -> Option<ClusterId> {
+        self.core.head().cluster_id
     }
 
-    fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn set_group(&self, group: ClusterId) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            self.core.update(|head| match head.group {
-                Some(other) if other != group && head.last.is_some() => Err(StoreError::OtherGroup { other }),
+            self.core.update_head(|head| match head.cluster_id {
+                Some(other) if other != group && head.last.is_some() => {
+                    Err(StoreError::OtherCluster { other })
+                }
                 Some(_) | None => {
-                    head.group = Some(group);
+                    head.cluster_id = Some(group);
                     Ok(())
                 }
             })?;
-            self.flusher.saved().await
+            self.flusher.wait_until_saved().await
         })
     }
 
     fn forming(&self) -> Option<Vec<u8>> {
-        self.core.forming()
+        self.core.founding_record()
     }
 
     fn set_forming<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            self.core.put_forming(bytes)?;
-            self.flusher.saved().await
+            self.core.put_founding_record(bytes)?;
+            self.flusher.wait_until_saved().await
         })
     }
 
@@ -222,12 +224,12 @@ impl DurableState for Store {
             if self.core.lease_saved_ms() >= ms {
                 return Ok(());
             }
-            self.core.update(|head| {
+            self.core.update_head(|head| {
                 head.longest_lease_ms = head.longest_lease_ms.max(ms);
                 Ok(())
             })?;
-            self.flusher.saved().await?;
-            self.core.lease_saved(ms);
+            self.flusher.wait_until_saved().await?;
+            self.core.note_lease_saved(ms);
             Ok(())
         })
     }
@@ -238,10 +240,10 @@ impl DurableState for Store {
         data: &'a [u8],
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let push = SnapshotPush { vote: None, meta: meta.clone(), data: data.to_vec() };
+            let push = SnapshotMessage { vote: None, meta: meta.clone(), data: data.to_vec() };
             let bytes = prost::Message::encode_to_vec(&push.to_proto()?);
-            self.core.put_blob(Kind::Snapshot, &bytes, meta.last_log_id)?;
-            self.flusher.saved().await
+            self.core.put_blob(StoreBlobKind::Snapshot, &bytes, meta.last_log_id)?;
+            self.flusher.wait_until_saved().await
         })
     }
 
@@ -250,6 +252,6 @@ impl DurableState for Store {
     }
 
     fn no_ledger(&self) -> StoreError {
-        self.core.damaged(Damage::Snapshot)
+        self.core.damaged(StoreDamage::Snapshot)
     }
 }

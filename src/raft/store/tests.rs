@@ -16,11 +16,11 @@ use openraft::type_config::TypeConfigExt as _;
 use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _};
 use tokio::sync::oneshot;
 
-use super::blob::Kind;
+use super::blob::StoreBlobKind;
 use super::*;
-use crate::types::{Entry, LogId, Membership, Node, SnapshotMeta, TypeConfig, Vote};
-use vipd_engine::ledger::Command;
-use vipd_model::{GroupId, Incarnation, Term, WallMs};
+use crate::types::{LogId, Membership, MembershipNode, RaftLogEntry, SnapshotMeta, TypeConfig, Vote};
+use vipd_engine::ledger::LedgerCommand;
+use vipd_model::{ClusterId, Incarnation, Term, WallMs};
 
 /// The timeout for operations that should take milliseconds.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,17 +30,17 @@ fn name(text: &str) -> Name {
 }
 
 /// Returns a handler for tests in which every save must succeed.
-fn panic_on_fatal() -> OnFatal {
+fn panic_on_fatal() -> FatalErrorHandler {
     Arc::new(|cause| panic!("fatal: {cause}"))
 }
 
-fn open(dir: &Path) -> Result<Store, StoreError> {
+fn open(dir: &Path) -> Result<RaftStore, StoreError> {
     let until = Instant::now() + TEST_TIMEOUT;
     loop {
-        match Store::open(dir, &name("edge"), &name("az-a"), panic_on_fatal()) {
+        match RaftStore::open(dir, &name("edge"), &name("az-a"), panic_on_fatal()) {
             // Retry, because a child process of another test holds this process's files, including the lock, between
             // fork and exec.
-            Err(StoreError::Held { .. }) if Instant::now() < until => std::thread::yield_now(),
+            Err(StoreError::Locked { .. }) if Instant::now() < until => std::thread::yield_now(),
             opened => return opened,
         }
     }
@@ -55,9 +55,9 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 /// Returns a log entry that carries `text`. It is a handover whose timestamp is the entry's index.
-fn note(term: u64, index: u64, text: &str) -> Entry {
+fn note(term: u64, index: u64, text: &str) -> RaftLogEntry {
     let name = |text: &str| text.parse().expect("a name");
-    let payload = EntryPayload::Normal(Command::Handover {
+    let payload = EntryPayload::Normal(LedgerCommand::Handover {
         from: name("az-a"),
         to: name("az-b"),
         term: Term(term),
@@ -65,44 +65,48 @@ fn note(term: u64, index: u64, text: &str) -> Entry {
         cause: None,
         at: WallMs(index),
     });
-    Entry { log_id: id(term, index), payload }
+    RaftLogEntry { log_id: id(term, index), payload }
 }
 
 /// Returns the index of the newest `note` that the ledger has applied.
-fn newest_note(applied: &Applied) -> Option<u64> {
+fn newest_note(applied: &AppliedLedger) -> Option<u64> {
     applied.ledger.handover.as_ref().map(|h| h.at.0)
 }
 
-fn membership(term: u64, index: u64) -> Entry {
-    let node = |name: &str| Node { name: name.to_owned(), peer: format!("{name}:7400"), ..Node::default() };
+fn membership(term: u64, index: u64) -> RaftLogEntry {
+    let node = |name: &str| MembershipNode {
+        name: name.to_owned(),
+        peer: format!("{name}:7400"),
+        ..MembershipNode::default()
+    };
     let nodes = std::collections::BTreeMap::from([(1, node("az-a")), (2, node("az-b"))]);
     let membership = Membership::new(vec![[1].into(), [1, 2].into()], nodes).unwrap();
-    Entry { log_id: id(term, index), payload: EntryPayload::Membership(membership) }
+    RaftLogEntry { log_id: id(term, index), payload: EntryPayload::Membership(membership) }
 }
 
 /// Starts an append without waiting for the disk. The receiver gets the result of the save.
 async fn start_append(
-    store: &mut Store,
-    entries: Vec<Entry>,
+    store: &mut RaftStore,
+    entries: Vec<RaftLogEntry>,
 ) -> oneshot::Receiver<Result<(), std::io::Error>> {
     let (tx, rx) = TypeConfig::oneshot();
     store.append(entries, IOFlushed::signal(tx)).await.unwrap();
     rx
 }
 
-async fn append(store: &mut Store, entries: Vec<Entry>) {
+async fn append(store: &mut RaftStore, entries: Vec<RaftLogEntry>) {
     start_append(store, entries).await.await.unwrap().unwrap();
 }
 
-async fn log(store: &mut Store) -> Vec<Entry> {
+async fn log(store: &mut RaftStore) -> Vec<RaftLogEntry> {
     store.get_log_reader().await.try_get_log_entries(..).await.unwrap()
 }
 
-async fn vote(store: &mut Store) -> Option<Vote> {
+async fn vote(store: &mut RaftStore) -> Option<Vote> {
     store.get_log_reader().await.read_vote().await.unwrap()
 }
 
-async fn apply(machine: &mut LedgerStateMachine, entries: Vec<Entry>) {
+async fn apply(machine: &mut LedgerStateMachine, entries: Vec<RaftLogEntry>) {
     let items = entries.into_iter().map(|entry| Ok((entry, None)));
     machine.apply(futures_util::stream::iter(items)).await.unwrap();
 }
@@ -132,7 +136,7 @@ async fn saved_data_survives_reopening() {
     let incarnation = store.incarnation();
     assert_ne!(incarnation, Incarnation(0));
     assert_eq!((store.group(), store.forming(), store.longest_lease_ms()), (None, None, 0));
-    store.set_group(GroupId(7)).await.unwrap();
+    store.set_group(ClusterId(7)).await.unwrap();
     store.set_forming(&[9; 5000]).await.unwrap();
     store.raise_longest_lease_ms(300).await.unwrap();
     store.raise_longest_lease_ms(200).await.unwrap();
@@ -154,7 +158,7 @@ async fn saved_data_survives_reopening() {
     let mut store = open(&path).unwrap();
     assert!(!store.is_fresh());
     assert_eq!(store.incarnation(), incarnation);
-    assert_eq!(store.group(), Some(GroupId(7)));
+    assert_eq!(store.group(), Some(ClusterId(7)));
     assert_eq!(store.forming(), Some(vec![9; 5000]));
     assert_eq!(store.longest_lease_ms(), 300);
     assert_eq!(vote(&mut store).await, Some(Vote::new_committed(3, 11)));
@@ -172,7 +176,7 @@ async fn saved_data_survives_reopening() {
     assert_eq!((last, *membership.log_id()), (Some(id(1, 7)), Some(id(1, 0))));
     store.set_forming(&[]).await.unwrap();
     assert_eq!(store.forming(), None);
-    assert_matches!(store.set_group(GroupId(8)).await, Err(StoreError::OtherGroup { .. }));
+    assert_matches!(store.set_group(ClusterId(8)).await, Err(StoreError::OtherCluster { .. }));
 }
 
 /// Applying a removal takes a snapshot, so the removal is known immediately after a restart.
@@ -180,9 +184,12 @@ async fn saved_data_survives_reopening() {
 async fn removed_members_are_remembered_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path()).unwrap();
-    let nodes = std::collections::BTreeMap::from([(1, Node { name: "az-a".into(), ..Node::default() })]);
+    let nodes = std::collections::BTreeMap::from([(
+        1,
+        MembershipNode { name: "az-a".into(), ..MembershipNode::default() },
+    )]);
     let without = Membership::new(vec![[1].into()], nodes).unwrap();
-    let without = Entry { log_id: id(1, 1), payload: EntryPayload::Membership(without) };
+    let without = RaftLogEntry { log_id: id(1, 1), payload: EntryPayload::Membership(without) };
     let entries = vec![membership(1, 0), without, note(1, 2, "later")];
     append(&mut store, entries.clone()).await;
     let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
@@ -242,7 +249,7 @@ async fn sled_stays_small_without_blob_files() {
     let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
     let mut next = 0;
     for round in 0..12 {
-        let entries: Vec<Entry> =
+        let entries: Vec<RaftLogEntry> =
             (next..next + 30).map(|i| note(1, i, &"y".repeat((i as usize * 397) % 6000))).collect();
         next += 30;
         append(&mut store, entries.clone()).await;
@@ -268,7 +275,7 @@ async fn abandoning_data_starts_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..2 {
         let store = open(dir.path()).unwrap();
-        store.set_group(GroupId(7)).await.unwrap();
+        store.set_group(ClusterId(7)).await.unwrap();
         assert!(store.saved_changes() > 0);
         let old = store.incarnation();
         store.abandon().unwrap();
@@ -302,7 +309,7 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     let id = crate::types::LogId::new_term_index(3, 0);
     let mut store = open(dir.path()).unwrap();
     let incarnation = store.incarnation();
-    store.set_group(GroupId(7)).await.unwrap();
+    store.set_group(ClusterId(7)).await.unwrap();
     store.set_forming(b"founded").await.unwrap();
     store.save_vote(&crate::types::Vote { committed: true, ..vote }).await.unwrap();
     let ledger =
@@ -311,7 +318,10 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
     store.drop_log().unwrap();
     for is_dropped in [true, false] {
         store
-            .blocking_append([crate::types::Entry { log_id: id, payload: openraft::EntryPayload::Blank }])
+            .blocking_append([crate::types::RaftLogEntry {
+                log_id: id,
+                payload: openraft::EntryPayload::Blank,
+            }])
             .await
             .unwrap();
         store.save_committed(Some(id)).await.unwrap();
@@ -322,7 +332,7 @@ async fn dropping_the_log_keeps_the_identity_and_the_vote() {
         assert!(!is_dropped || store.read_committed().await.unwrap().is_none());
         assert_eq!(
             (store.incarnation(), store.group(), store.forming()),
-            (incarnation, Some(GroupId(7)), None)
+            (incarnation, Some(ClusterId(7)), None)
         );
         assert_eq!(store.get_log_reader().await.read_vote().await.unwrap(), Some(vote));
     }
@@ -347,7 +357,7 @@ async fn saved_changes_reveal_an_older_copy() {
     let dir = tempfile::tempdir().unwrap();
     let (now, backup) = (dir.path().join("now"), dir.path().join("backup"));
     let store = open(&now).unwrap();
-    store.set_group(GroupId(7)).await.unwrap();
+    store.set_group(ClusterId(7)).await.unwrap();
     drop(store);
     let copied = std::process::Command::new("cp").arg("-a").args([&now, &backup]).status().unwrap();
     assert!(copied.success());

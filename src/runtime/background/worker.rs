@@ -9,13 +9,13 @@ use std::thread;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-type Job = Box<dyn FnOnce() + Send>;
+type BackgroundJob = Box<dyn FnOnce() + Send>;
 
 /// The thread starts with the first job, so a small site has none. It exits when the last clone is dropped.
 #[derive(Clone, Default)]
-pub struct Worker(Arc<Mutex<Option<mpsc::Sender<Job>>>>);
+pub struct BackgroundWorker(Arc<Mutex<Option<mpsc::Sender<BackgroundJob>>>>);
 
-impl Worker {
+impl BackgroundWorker {
     /// Runs `work` after the earlier jobs. Returns `None` if the host has no thread to spare.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (tx, result) = oneshot::channel();
@@ -31,7 +31,7 @@ impl Worker {
     }
 
     /// The queue needs no limit, because each caller waits for its job.
-    fn queue(&self) -> Option<mpsc::Sender<Job>> {
+    fn queue(&self) -> Option<mpsc::Sender<BackgroundJob>> {
         let mut queue = self.0.lock();
         if queue.is_none() {
             let (tx, jobs) = mpsc::channel();
@@ -42,7 +42,7 @@ impl Worker {
     }
 }
 
-fn serve(jobs: mpsc::Receiver<Job>) {
+fn serve(jobs: mpsc::Receiver<BackgroundJob>) {
     for job in jobs {
         // The unit raises the priority of all threads once vipd is ready, which may be after this one has started.
         super::lower_priority();
@@ -56,7 +56,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_jobs_share_one_thread() {
-        let worker = Worker::default();
+        let worker = BackgroundWorker::default();
         let first = worker.run(|| thread::current().id()).await.unwrap();
         assert_ne!(first, thread::current().id());
         assert_eq!(worker.run_blocking(|| thread::current().id()), Some(first));

@@ -2,7 +2,7 @@
 //!
 //! Tasks are polled in the order in which they were woken. When none is runnable, the time jumps to the next deadline.
 //!
-//! Nearly every timer is a timeout that never expires, so timers are not registered one by one. A pending [`Sleep`] only
+//! Nearly every timer is a timeout that never expires, so timers are not registered one by one. A pending [`SimulatedSleep`] only
 //! tells the executor its deadline, and the executor keeps the earliest deadline of each task's last poll.
 
 use std::cell::{Cell, RefCell};
@@ -18,9 +18,9 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::host::Host;
+use super::host::SimulatedHost;
 use super::nanos;
-use crate::Elapsed;
+use crate::TimeoutElapsed;
 
 const NEVER: u64 = u64::MAX;
 
@@ -37,11 +37,11 @@ thread_local! {
     static POLLED: Cell<usize> = const { Cell::new(0) };
     /// The earliest deadline for which that task waits.
     static DEADLINE: Cell<u64> = const { Cell::new(NEVER) };
-    static EXECUTOR: RefCell<Option<Executor>> = const { RefCell::new(None) };
+    static EXECUTOR: RefCell<Option<SimulationExecutor>> = const { RefCell::new(None) };
 }
 
-struct Executor {
-    slots: Vec<Slot>,
+struct SimulationExecutor {
+    slots: Vec<TaskSlot>,
     free: Vec<usize>,
     runnable: VecDeque<usize>,
     /// Deadlines with their slots. An entry is stale unless its time equals the slot's `armed`.
@@ -53,9 +53,9 @@ struct Executor {
 }
 
 /// Holds one task. A later task reuses the slot and its waker, and tolerates wake-ups meant for the earlier task.
-struct Slot {
+struct TaskSlot {
     /// `None` while the task is being polled, and in a free slot.
-    task: Option<Task>,
+    task: Option<SimulatedTask>,
     /// A free slot keeps its waker for the next task.
     spare_waker: Option<Waker>,
     is_runnable: bool,
@@ -64,15 +64,15 @@ struct Slot {
     armed: u64,
 }
 
-struct Task {
+struct SimulatedTask {
     future: Pin<Box<dyn Future<Output = ()>>>,
-    host: Option<Host>,
+    host: Option<SimulatedHost>,
     waker: Waker,
 }
 
-struct SlotWaker(usize);
+struct TaskSlotWaker(usize);
 
-impl Wake for SlotWaker {
+impl Wake for TaskSlotWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -84,25 +84,25 @@ impl Wake for SlotWaker {
 }
 
 #[allow(clippy::expect_used, reason = "only a mistake in a test gets here")]
-fn with_executor<T>(work: impl FnOnce(&mut Executor) -> T) -> T {
+fn with_executor<T>(work: impl FnOnce(&mut SimulationExecutor) -> T) -> T {
     EXECUTOR.with_borrow_mut(|executor| work(executor.as_mut().expect("a simulation runs on this thread")))
 }
 
-impl Slot {
+impl TaskSlot {
     const EMPTY: Self =
         Self { task: None, spare_waker: None, is_runnable: false, deadline: NEVER, armed: NEVER };
 }
 
 #[allow(clippy::indexing_slicing, reason = "slots are never removed")]
-impl Executor {
-    fn spawn(&mut self, host: Option<Host>, future: Pin<Box<dyn Future<Output = ()>>>) {
+impl SimulationExecutor {
+    fn spawn(&mut self, host: Option<SimulatedHost>, future: Pin<Box<dyn Future<Output = ()>>>) {
         let id = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot::EMPTY);
+            self.slots.push(TaskSlot::EMPTY);
             self.slots.len() - 1
         });
         let slot = &mut self.slots[id];
-        let waker = slot.spare_waker.take().unwrap_or_else(|| Arc::new(SlotWaker(id)).into());
-        slot.task = Some(Task { future, host, waker });
+        let waker = slot.spare_waker.take().unwrap_or_else(|| Arc::new(TaskSlotWaker(id)).into());
+        slot.task = Some(SimulatedTask { future, host, waker });
         self.wake(id);
     }
 
@@ -123,7 +123,7 @@ impl Executor {
     }
 
     /// The next slot to poll, with its task. Advances the time if nothing is runnable.
-    fn next(&mut self) -> (usize, Option<Task>) {
+    fn next(&mut self) -> (usize, Option<SimulatedTask>) {
         let id = self.runnable.pop_front().unwrap_or_else(|| self.advance());
         self.polls_at_instant += 1;
         assert!(self.polls_at_instant < POLLS_PER_INSTANT_MAX, "livelock at {:?}", true_now());
@@ -161,7 +161,7 @@ impl Executor {
         }
     }
 
-    fn suspend(&mut self, id: usize, task: Task) {
+    fn suspend(&mut self, id: usize, task: SimulatedTask) {
         self.slots[id].task = Some(task);
         self.set_deadline(id, DEADLINE.get());
     }
@@ -179,7 +179,7 @@ fn begin_poll(waker: &Waker) -> Context<'_> {
     Context::from_waker(waker)
 }
 
-impl Task {
+impl SimulatedTask {
     /// Whether the task has ended. A panic in a member ends only that task, and the panic hook fails the run.
     fn poll(&mut self) -> bool {
         let mut cx = begin_poll(&self.waker);
@@ -192,12 +192,12 @@ impl Task {
             return false;
         }
         let poll = AssertUnwindSafe(|| self.future.as_mut().poll(&mut cx).is_ready());
-        Host::enter(&mut self.host, || catch_unwind(poll).unwrap_or(true))
+        SimulatedHost::enter(&mut self.host, || catch_unwind(poll).unwrap_or(true))
     }
 
     /// Drops the future on its member's clock.
     fn end(mut self) -> Waker {
-        Host::enter(&mut self.host, || drop(self.future));
+        SimulatedHost::enter(&mut self.host, || drop(self.future));
         self.waker
     }
 }
@@ -210,8 +210,8 @@ impl Simulation {
     /// Starts at true time zero. A thread has one simulation at a time.
     pub fn with_seed(seed: u64) -> Self {
         NOW.set(0);
-        EXECUTOR.set(Some(Executor {
-            slots: vec![Slot::EMPTY],
+        EXECUTOR.set(Some(SimulationExecutor {
+            slots: vec![TaskSlot::EMPTY],
             free: Vec::new(),
             runnable: VecDeque::new(),
             timers: BinaryHeap::new(),
@@ -224,10 +224,10 @@ impl Simulation {
 
     /// Runs all tasks until `main` ends.
     pub fn block_on<F: Future>(&mut self, main: F) -> F::Output {
-        let (mut main, waker) = (pin!(main), Waker::from(Arc::new(SlotWaker(MAIN))));
+        let (mut main, waker) = (pin!(main), Waker::from(Arc::new(TaskSlotWaker(MAIN))));
         waker.wake_by_ref();
         loop {
-            match with_executor(Executor::next) {
+            match with_executor(SimulationExecutor::next) {
                 (MAIN, _) => match main.as_mut().poll(&mut begin_poll(&waker)) {
                     Poll::Ready(output) => return output,
                     Poll::Pending => with_executor(|e| e.set_deadline(MAIN, DEADLINE.get())),
@@ -249,11 +249,11 @@ impl Simulation {
         spawn_on(None, task);
     }
 
-    pub fn sleep(duration: Duration) -> Sleep {
-        Sleep { deadline: NOW.get().saturating_add(nanos(duration)), has_waker_task: false }
+    pub fn sleep(duration: Duration) -> SimulatedSleep {
+        SimulatedSleep { deadline: NOW.get().saturating_add(nanos(duration)), has_waker_task: false }
     }
 
-    pub async fn timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
+    pub async fn timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, TimeoutElapsed> {
         Self::sleep(duration).limit(work).await
     }
 
@@ -279,7 +279,7 @@ impl Drop for Simulation {
     fn drop(&mut self) {
         // Dropping a task may spawn another one.
         loop {
-            let tasks: Vec<Task> =
+            let tasks: Vec<SimulatedTask> =
                 with_executor(|e| e.slots.iter_mut().filter_map(|s| s.task.take()).collect());
             if tasks.is_empty() {
                 break;
@@ -291,7 +291,7 @@ impl Drop for Simulation {
     }
 }
 
-pub(super) fn spawn_on(host: Option<Host>, task: impl Future<Output = ()> + 'static) {
+pub(super) fn spawn_on(host: Option<SimulatedHost>, task: impl Future<Output = ()> + 'static) {
     let future = Box::pin(task);
     with_executor(|e| e.spawn(host, future));
 }
@@ -314,15 +314,15 @@ pub(super) fn true_nanos() -> u64 {
 
 /// Ends at a deadline in true time.
 #[derive(Debug)]
-pub struct Sleep {
+pub struct SimulatedSleep {
     deadline: u64,
     /// Whether a helper task was spawned to call this sleep's waker at the deadline.
     has_waker_task: bool,
 }
 
-impl Sleep {
+impl SimulatedSleep {
     /// The result of `work` if it ends before this sleep.
-    pub(super) async fn limit<F: Future>(mut self, work: F) -> Result<F::Output, Elapsed> {
+    pub(super) async fn limit<F: Future>(mut self, work: F) -> Result<F::Output, TimeoutElapsed> {
         let mut work = pin!(work);
         poll_fn(|cx| self.poll_limit(work.as_mut(), cx)).await
     }
@@ -331,15 +331,15 @@ impl Sleep {
         &mut self,
         work: Pin<&mut F>,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<F::Output, Elapsed>> {
+    ) -> Poll<Result<F::Output, TimeoutElapsed>> {
         match work.poll(cx) {
             Poll::Ready(output) => Poll::Ready(Ok(output)),
-            Poll::Pending => Pin::new(self).poll(cx).map(|()| Err(Elapsed)),
+            Poll::Pending => Pin::new(self).poll(cx).map(|()| Err(TimeoutElapsed)),
         }
     }
 }
 
-impl Future for Sleep {
+impl Future for SimulatedSleep {
     type Output = ();
 
     #[inline]
@@ -355,7 +355,7 @@ impl Future for Sleep {
             // that waker is called. So a helper task calls it at the deadline.
             let waker = cx.waker().clone();
             Simulation::spawn(async move {
-                Sleep { deadline, has_waker_task: false }.await;
+                SimulatedSleep { deadline, has_waker_task: false }.await;
                 waker.wake();
             });
         }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::executor::{spawn_on, true_nanos};
-use super::{JoinHandle, nanos};
-use crate::clock::{Clock, KernelClock};
+use super::{SimulatedJoinHandle, nanos};
+use crate::clock::{KernelClock, LeaseClock};
 use vipd_model::{Time, WallMs};
 
 thread_local! {
-    static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<SimulatedHost>> = const { RefCell::new(None) };
 }
 
 /// A day in 2023. Which one does not matter.
@@ -24,7 +24,7 @@ const MILLION: i64 = 1_000_000;
 
 /// The clocks of a virtual member's kernel.
 #[derive(Clone, Copy, Debug)]
-pub struct HostClock {
+pub struct SimulatedHostClock {
     /// The time on these clocks at true time zero.
     pub base: Duration,
     /// Parts per million by which the hardware's clock is fast.
@@ -33,7 +33,7 @@ pub struct HostClock {
     pub slew_ppm: i64,
 }
 
-impl HostClock {
+impl SimulatedHostClock {
     #[inline]
     fn read(&self, clock: KernelClock) -> i64 {
         let passed = true_nanos().cast_signed();
@@ -72,11 +72,11 @@ impl HostClock {
 
 /// One life of a virtual member, from its start to its death. Cheap to clone.
 #[derive(Clone)]
-pub struct Host(Arc<Inner>);
+pub struct SimulatedHost(Arc<SimulatedHostState>);
 
-struct Inner {
-    kernel: HostClock,
-    clock: Clock,
+struct SimulatedHostState {
+    kernel: SimulatedHostClock,
+    clock: LeaseClock,
     /// How far its wall clock was stepped.
     wall_ms: AtomicI64,
     is_dead: AtomicBool,
@@ -85,12 +85,12 @@ struct Inner {
     waiting: Mutex<Vec<Waker>>,
 }
 
-impl Host {
+impl SimulatedHost {
     /// A living member.
-    pub fn new(kernel: HostClock) -> Self {
-        Self(Arc::new(Inner {
+    pub fn new(kernel: SimulatedHostClock) -> Self {
+        Self(Arc::new(SimulatedHostState {
             kernel,
-            clock: Clock::new(|id| kernel.read(id)),
+            clock: LeaseClock::new(|id| kernel.read(id)),
             wall_ms: AtomicI64::new(0),
             is_dead: AtomicBool::new(false),
             is_frozen: AtomicBool::new(false),
@@ -99,18 +99,18 @@ impl Host {
     }
 
     /// The member whose task is being polled; `None` outside of the members.
-    pub fn current() -> Option<Host> {
+    pub fn current() -> Option<SimulatedHost> {
         Self::with_current(Clone::clone)
     }
 
     /// Reads from the current member, if there is one.
     #[inline]
-    pub fn with_current<T>(read: impl FnOnce(&Host) -> T) -> Option<T> {
+    pub fn with_current<T>(read: impl FnOnce(&SimulatedHost) -> T) -> Option<T> {
         CURRENT.with_borrow(|current| current.as_ref().map(read))
     }
 
     /// Does `work` with `host` as the current member.
-    pub(super) fn enter<T>(host: &mut Option<Host>, work: impl FnOnce() -> T) -> T {
+    pub(super) fn enter<T>(host: &mut Option<SimulatedHost>, work: impl FnOnce() -> T) -> T {
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, host));
         let result = work();
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, host));
@@ -156,8 +156,8 @@ impl Host {
     }
 
     /// As [`spawn`](Self::spawn), for a task with a result.
-    pub fn run<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
-        JoinHandle::spawn(Some(self.clone()), task)
+    pub fn run<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> SimulatedJoinHandle<T> {
+        SimulatedJoinHandle::spawn(Some(self.clone()), task)
     }
 
     /// The time on its clock.
@@ -167,7 +167,7 @@ impl Host {
         self.0.clock.now(|id| kernel.read(id))
     }
 
-    pub fn clock(&self) -> &HostClock {
+    pub fn clock(&self) -> &SimulatedHostClock {
         &self.0.kernel
     }
 

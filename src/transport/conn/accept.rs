@@ -16,13 +16,15 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::caller::{Age, Caller, Known, Origin};
-use super::detect::{Protocol, detect};
-use super::limiter::{ConnectionLimiter, ConnectionSlot, Crowded};
+use super::caller::{CallerAddress, ConnectionAgeLimits, IdentifiedConnection, RpcCaller};
+use super::detect::{PeerPortProtocol, detect};
+use super::limiter::{ConnectionLimitError, ConnectionLimiter, ConnectionSlot};
 use super::limits;
-use super::socket::SocketAuthenticator;
-use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
-use vipd_runtime::log_limit::Refusals;
+use super::socket::UnixSocketAuthenticator;
+use crate::tls::{
+    AccessRole, CallerPrincipal, ClusterTransport, ListenerPortKind, MaybeTlsStream, TransportConnectError,
+};
+use vipd_runtime::log_limit::RequestLogLimiter;
 
 /// The maximum number of unidentified connections per port. At the limit, each new connection evicts the oldest. To
 /// evict a member's connection, an attacker would have to open this many connections during the member's handshake,
@@ -44,14 +46,14 @@ const NO_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 const CALLS_MAX: usize = 16;
 
 /// The stream that tonic reads its connections from.
-pub type Connections<S> = ReceiverStream<io::Result<Known<S>>>;
+pub type IncomingConnections<S> = ReceiverStream<io::Result<IdentifiedConnection<S>>>;
 
 /// Accepts the next connection. If accept(2) fails, it tries again after a pause. `port` names the listener in the log.
 pub async fn next<C, F>(port: &str, accept: impl Fn() -> F) -> C
 where
     F: Future<Output = io::Result<C>>,
 {
-    let mut fault = vipd_runtime::lasting_fault::LastingFault::default();
+    let mut fault = vipd_runtime::lasting_fault::FaultLogLimiter::default();
     loop {
         match accept().await {
             Ok(connection) => {
@@ -72,8 +74,11 @@ where
 
 /// Accepts connections until the process exits. For each connection, spawns a task that runs `greet` to identify the
 /// caller.
-pub async fn accept<F>(port: Port, listener: TcpListener, greet: impl Fn(TcpStream, SocketAddr) -> F + Send)
-where
+pub async fn accept<F>(
+    port: ListenerPortKind,
+    listener: TcpListener,
+    greet: impl Fn(TcpStream, SocketAddr) -> F + Send,
+) where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut unknown: VecDeque<AbortHandle> = VecDeque::new();
@@ -97,32 +102,32 @@ where
 }
 
 /// Returns `slot` if the caller may keep it. Viewers may not use the slots that are reserved for operators.
-fn keep_slot(slot: ConnectionSlot, principal: &Principal) -> Option<ConnectionSlot> {
+fn keep_slot(slot: ConnectionSlot, principal: &CallerPrincipal) -> Option<ConnectionSlot> {
     match principal.role() {
-        Some(Role::Viewer) => Some(slot).filter(ConnectionSlot::leaves_room),
-        Some(Role::Member | Role::Operator) | None => Some(slot),
+        Some(AccessRole::Viewer) => Some(slot).filter(ConnectionSlot::leaves_room),
+        Some(AccessRole::Member | AccessRole::Operator) | None => Some(slot),
     }
 }
 
 /// Authenticates the incoming connections on one port. Cheap to clone.
 #[derive(Clone)]
-pub struct Acceptor {
-    transport: Transport,
-    port: Port,
+pub struct ConnectionAcceptor {
+    transport: ClusterTransport,
+    port: ListenerPortKind,
     limiter: ConnectionLimiter,
-    refusals: Arc<Refusals>,
+    log_limiter: Arc<RequestLogLimiter>,
 }
 
-impl Acceptor {
-    pub fn new(transport: &Transport, port: Port, limiter: ConnectionLimiter) -> Self {
-        Self { transport: transport.clone(), port, limiter, refusals: Arc::default() }
+impl ConnectionAcceptor {
+    pub fn new(transport: &ClusterTransport, port: ListenerPortKind, limiter: ConnectionLimiter) -> Self {
+        Self { transport: transport.clone(), port, limiter, log_limiter: Arc::default() }
     }
 
     /// Reserves a slot for an identified caller. `None` if no slot is left for it.
-    fn reserve(&self, from: SocketAddr, principal: Principal) -> Option<Caller> {
+    fn reserve(&self, from: SocketAddr, principal: CallerPrincipal) -> Option<RpcCaller> {
         let slot = self.limiter.admit(from.ip()).and_then(|slot| keep_slot(slot, &principal));
         let Some(slot) = slot else {
-            self.refusals.log(
+            self.log_limiter.log(
                 &from,
                 format_args!(
                     "a connection to the {} port is refused: too many connections",
@@ -131,11 +136,15 @@ impl Acceptor {
             );
             return None;
         };
-        Some(Caller { from: Origin::Tcp(from), principal, slot: Arc::new(slot), crowded: None })
+        Some(RpcCaller { from: CallerAddress::Tcp(from), principal, slot: Arc::new(slot), limit_error: None })
     }
 
     /// Authenticates the caller within `HANDSHAKE_DEADLINE`. Without TLS, the caller's identity is not verified.
-    pub async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<(Wire, Principal)> {
+    pub async fn handshake(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(MaybeTlsStream, CallerPrincipal)> {
         let handshake = self.transport.accept(self.port, stream);
         match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
             Ok(Ok(known)) => return Some(known),
@@ -145,9 +154,9 @@ impl Acceptor {
         None
     }
 
-    fn log_refusal(&self, from: SocketAddr, why: &ConnectError) {
+    fn log_refusal(&self, from: SocketAddr, why: &TransportConnectError) {
         let port = self.port.into_str();
-        self.refusals.log(&from, format_args!("a connection to the {port} port is refused: {why}"));
+        self.log_limiter.log(&from, format_args!("a connection to the {port} port is refused: {why}"));
     }
 }
 
@@ -155,23 +164,25 @@ impl Acceptor {
 /// instead, and count towards `UNKNOWN_MAX` until it returns.
 pub fn members<F: Future<Output = ()> + Send>(
     listener: TcpListener,
-    transport: &Transport,
+    transport: &ClusterTransport,
     limiter: ConnectionLimiter,
-    on_lifeline: impl FnOnce(Wire, Principal) -> F + Clone + Send + Sync + 'static,
-    age: Age,
-) -> Connections<Wire> {
-    let acceptor = Acceptor::new(transport, Port::Peer, limiter);
+    on_lifeline: impl FnOnce(MaybeTlsStream, CallerPrincipal) -> F + Clone + Send + Sync + 'static,
+    age: ConnectionAgeLimits,
+) -> IncomingConnections<MaybeTlsStream> {
+    let acceptor = ConnectionAcceptor::new(transport, ListenerPortKind::Peer, limiter);
     let (sender, calls) = mpsc::channel(CALLS_MAX);
-    tokio::spawn(accept(Port::Peer, listener, move |stream, from| {
+    tokio::spawn(accept(ListenerPortKind::Peer, listener, move |stream, from| {
         let (acceptor, sender, on_lifeline) = (acceptor.clone(), sender.clone(), on_lifeline.clone());
         async move {
             let Some((mut wire, principal)) = acceptor.handshake(stream, from).await else { return };
             match detect(&mut wire).await {
-                Some(Protocol::Http2) => {
+                Some(PeerPortProtocol::Http2) => {
                     let Some(caller) = acceptor.reserve(from, principal) else { return };
-                    let _ = sender.send(Ok(Known::new(wire, caller, age).replaying_preface())).await;
+                    let _ = sender
+                        .send(Ok(IdentifiedConnection::new(wire, caller, age).replaying_preface()))
+                        .await;
                 }
-                Some(Protocol::Lifeline) => on_lifeline(wire, principal).await,
+                Some(PeerPortProtocol::Lifeline) => on_lifeline(wire, principal).await,
                 None => tracing::debug!(%from, "closed a connection that is neither HTTP/2 nor a lifeline"),
             }
         }
@@ -181,62 +192,73 @@ pub fn members<F: Future<Output = ()> + Send>(
 
 /// The slots of a listener for operators. A caller that finds none gets a brief one, in which it learns the limit.
 #[derive(Clone)]
-struct OperatorSlots {
+struct OperatorConnectionSlots {
     usual: ConnectionLimiter,
     brief: ConnectionLimiter,
-    refusals: Arc<Refusals>,
+    log_limiter: Arc<RequestLogLimiter>,
 }
 
-enum Slot {
+enum OperatorConnectionSlot {
     Usual(ConnectionSlot),
     Brief(ConnectionSlot),
 }
 
-impl OperatorSlots {
+impl OperatorConnectionSlots {
     fn new(usual: ConnectionLimiter) -> Self {
-        Self { usual, brief: ConnectionLimiter::new(limits::TURNED_AWAY), refusals: Arc::default() }
+        Self { usual, brief: ConnectionLimiter::new(limits::TURNED_AWAY), log_limiter: Arc::default() }
     }
 
-    fn take(&self, address: IpAddr) -> Option<Slot> {
-        self.usual.admit(address).map(Slot::Usual).or_else(|| self.brief.admit(NO_ADDRESS).map(Slot::Brief))
+    fn take(&self, address: IpAddr) -> Option<OperatorConnectionSlot> {
+        self.usual
+            .admit(address)
+            .map(OperatorConnectionSlot::Usual)
+            .or_else(|| self.brief.admit(NO_ADDRESS).map(OperatorConnectionSlot::Brief))
     }
 
     fn admit<S>(
         &self,
         stream: S,
-        from: Origin,
-        principal: Principal,
-        slot: Slot,
-        age: Age,
-    ) -> Option<Known<S>> {
+        from: CallerAddress,
+        principal: CallerPrincipal,
+        slot: OperatorConnectionSlot,
+        age: ConnectionAgeLimits,
+    ) -> Option<IdentifiedConnection<S>> {
         let brief = match slot {
-            Slot::Usual(slot) => match keep_slot(slot, &principal) {
+            OperatorConnectionSlot::Usual(slot) => match keep_slot(slot, &principal) {
                 Some(slot) => {
-                    let caller = Caller { from, principal, slot: Arc::new(slot), crowded: None };
-                    return Some(Known::new(stream, caller, age));
+                    let caller = RpcCaller { from, principal, slot: Arc::new(slot), limit_error: None };
+                    return Some(IdentifiedConnection::new(stream, caller, age));
                 }
                 None => self.brief.admit(NO_ADDRESS),
             },
-            Slot::Brief(slot) => Some(slot),
+            OperatorConnectionSlot::Brief(slot) => Some(slot),
         };
-        let crowded = Crowded(self.usual.limits());
-        self.refusals.log(&from, format_args!("a connection of {principal} is refused: {crowded}"));
-        let caller = Caller { from, principal, slot: Arc::new(brief?), crowded: Some(crowded) };
-        Some(Known::new(stream, caller, Age::BRIEF))
+        let crowded = ConnectionLimitError(self.usual.limits());
+        self.log_limiter.log(&from, format_args!("a connection of {principal} is refused: {crowded}"));
+        let caller = RpcCaller { from, principal, slot: Arc::new(brief?), limit_error: Some(crowded) };
+        Some(IdentifiedConnection::new(stream, caller, ConnectionAgeLimits::BRIEF))
     }
 }
 
 /// Accepts the operators' connections over TCP.
-pub fn operators(listener: TcpListener, transport: &Transport, age: Age) -> Connections<Wire> {
-    let acceptor = Acceptor::new(transport, Port::Operators, ConnectionLimiter::new(limits::OPERATORS));
-    let slots = OperatorSlots::new(acceptor.limiter.clone());
+pub fn operators(
+    listener: TcpListener,
+    transport: &ClusterTransport,
+    age: ConnectionAgeLimits,
+) -> IncomingConnections<MaybeTlsStream> {
+    let acceptor = ConnectionAcceptor::new(
+        transport,
+        ListenerPortKind::Operators,
+        ConnectionLimiter::new(limits::OPERATORS),
+    );
+    let slots = OperatorConnectionSlots::new(acceptor.limiter.clone());
     let (sender, calls) = mpsc::channel(CALLS_MAX);
-    tokio::spawn(accept(Port::Operators, listener, move |stream, from| {
+    tokio::spawn(accept(ListenerPortKind::Operators, listener, move |stream, from| {
         let (acceptor, slots, sender) = (acceptor.clone(), slots.clone(), sender.clone());
         async move {
             if let Some((wire, principal)) = acceptor.handshake(stream, from).await
                 && let Some(slot) = slots.take(from.ip())
-                && let Some(known) = slots.admit(wire, Origin::Tcp(from), principal, slot, age)
+                && let Some(known) = slots.admit(wire, CallerAddress::Tcp(from), principal, slot, age)
             {
                 let _ = sender.send(Ok(known)).await;
             }
@@ -246,9 +268,12 @@ pub fn operators(listener: TcpListener, transport: &Transport, age: Age) -> Conn
 }
 
 /// Accepts the connections of the unix socket.
-pub fn local(listener: UnixListener, authenticator: SocketAuthenticator) -> Connections<UnixStream> {
+pub fn local(
+    listener: UnixListener,
+    authenticator: UnixSocketAuthenticator,
+) -> IncomingConnections<UnixStream> {
     let (sender, calls) = mpsc::channel(CALLS_MAX);
-    let slots = OperatorSlots::new(ConnectionLimiter::new(limits::LOCAL));
+    let slots = OperatorConnectionSlots::new(ConnectionLimiter::new(limits::LOCAL));
     tokio::spawn(async move {
         loop {
             let (stream, _) = next("unix socket", || listener.accept()).await;
@@ -258,8 +283,8 @@ pub fn local(listener: UnixListener, authenticator: SocketAuthenticator) -> Conn
             let (authenticator, slots, sender) = (authenticator.clone(), slots.clone(), sender.clone());
             tokio::spawn(async move {
                 let principal = authenticator.principal(&peer).await;
-                let from = Origin::Unix { pid: peer.pid() };
-                if let Some(known) = slots.admit(stream, from, principal, slot, Age::USUAL) {
+                let from = CallerAddress::Unix { pid: peer.pid() };
+                if let Some(known) = slots.admit(stream, from, principal, slot, ConnectionAgeLimits::USUAL) {
                     let _ = sender.send(Ok(known)).await;
                 }
             });
@@ -278,7 +303,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let flood: Vec<_> = (0..50).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
         let (sender, mut handshakes) = mpsc::channel(flood.len());
-        tokio::spawn(accept(Port::Peer, listener, move |_, _| {
+        tokio::spawn(accept(ListenerPortKind::Peer, listener, move |_, _| {
             let sender = sender.clone();
             async move { sender.send(()).await.unwrap() }
         }));

@@ -11,29 +11,29 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
-use super::caller::{Caller, Origin};
-use super::limiter::Crowded;
-use super::roles::{self, Denied};
+use super::caller::{CallerAddress, RpcCaller};
+use super::limiter::ConnectionLimitError;
+use super::roles::{self, AuthorizationError};
 use vipd_api::proto::Failure;
-use vipd_runtime::log_limit::Refusals;
+use vipd_runtime::log_limit::RequestLogLimiter;
 
-/// Puts a [`Guard`] in front of a service.
+/// Puts a [`AuthorizeService`] in front of a service.
 #[derive(Clone, Default, Debug)]
-pub struct AuthorizeLayer(Arc<Refusals>);
+pub struct AuthorizeLayer(Arc<RequestLogLimiter>);
 
 impl<S> Layer<S> for AuthorizeLayer {
-    type Service = Guard<S>;
+    type Service = AuthorizeService<S>;
 
-    fn layer(&self, inner: S) -> Guard<S> {
-        Guard(inner, Arc::clone(&self.0))
+    fn layer(&self, inner: S) -> AuthorizeService<S> {
+        AuthorizeService(inner, Arc::clone(&self.0))
     }
 }
 
 /// Passes authorized requests to the inner service. Rejects all other requests without reading their bodies.
 #[derive(Clone, Debug)]
-pub struct Guard<S>(S, Arc<Refusals>);
+pub struct AuthorizeService<S>(S, Arc<RequestLogLimiter>);
 
-impl<S, B> Service<Request<B>> for Guard<S>
+impl<S, B> Service<Request<B>> for AuthorizeService<S>
 where
     S: Service<Request<B>, Response = Response<Body>>,
 {
@@ -46,13 +46,13 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let caller = request.extensions().get::<Caller>().cloned();
-        if let Some(crowded) = caller.as_ref().and_then(|caller| caller.crowded) {
+        let caller = request.extensions().get::<RpcCaller>().cloned();
+        if let Some(crowded) = caller.as_ref().and_then(|caller| caller.limit_error) {
             return Either::Right(ready(Ok(turn_away(crowded).into_http())));
         }
         match roles::check(caller.as_ref().map(|c| &c.principal), request.uri().path()) {
             Ok(allowed) => {
-                if let Some(Caller { principal, from, .. }) = caller {
+                if let Some(RpcCaller { principal, from, .. }) = caller {
                     if roles::is_for_operators(allowed) {
                         let method = request.uri().path();
                         // `count_order` returns `None` if too many requests were logged within the last minute.
@@ -66,8 +66,8 @@ where
                         }
                     }
                     // Store the address and the principal as separate extensions, because the handlers in `raft/` do
-                    // not use the `Caller` type.
-                    if let Origin::Tcp(address) = from {
+                    // not use the `RpcCaller` type.
+                    if let CallerAddress::Tcp(address) = from {
                         request.extensions_mut().insert(address);
                     }
                     request.extensions_mut().insert(principal);
@@ -83,30 +83,32 @@ where
     }
 }
 
-impl From<&Denied> for Failure {
-    fn from(denied: &Denied) -> Self {
+impl From<&AuthorizationError> for Failure {
+    fn from(denied: &AuthorizationError) -> Self {
         let next = match denied {
-            Denied::NoSuchMethod(_) => "compare vipctl --version with the version that vipctl status shows",
-            Denied::Role { .. } => {
+            AuthorizationError::NoSuchMethod(_) => {
+                "compare vipctl --version with the version that vipctl status shows"
+            }
+            AuthorizationError::Role { .. } => {
                 "use an operator's certificate: vipctl certs issue operator NAME; on the unix socket be root or in admin.group"
             }
-            Denied::Unknown => "connect with a certificate: --ca, --cert, --key",
+            AuthorizationError::Unknown => "connect with a certificate: --ca, --cert, --key",
         };
         Self { kind: "refused".to_owned(), cause: denied.to_string(), next: next.to_owned() }
     }
 }
 
-fn turn_away(crowded: Crowded) -> Status {
+fn turn_away(crowded: ConnectionLimitError) -> Status {
     let next = "end some vipctl status --watch or vipctl follow, or ask another member".to_owned();
     let failure = Failure { kind: "failed".to_owned(), cause: crowded.to_string(), next };
     Status::with_details(tonic::Code::ResourceExhausted, crowded.to_string(), failure.encode_to_vec().into())
 }
 
-fn refuse(denied: &Denied) -> Status {
+fn refuse(denied: &AuthorizationError) -> Status {
     let code = match denied {
-        Denied::NoSuchMethod(_) => tonic::Code::Unimplemented,
-        Denied::Role { .. } => tonic::Code::PermissionDenied,
-        Denied::Unknown => tonic::Code::Unauthenticated,
+        AuthorizationError::NoSuchMethod(_) => tonic::Code::Unimplemented,
+        AuthorizationError::Role { .. } => tonic::Code::PermissionDenied,
+        AuthorizationError::Unknown => tonic::Code::Unauthenticated,
     };
     let failure = Failure::from(denied);
     Status::with_details(code, denied.to_string(), failure.encode_to_vec().into())

@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::detect::HTTP2;
-use super::limiter::{ConnectionSlot, Crowded};
-use crate::conn::max_age::MaxAge;
-use crate::tls::Principal;
+use super::limiter::{ConnectionLimitError, ConnectionSlot};
+use crate::conn::max_age::AgeLimitedStream;
+use crate::tls::CallerPrincipal;
 
 /// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a member from
 /// staying connected with an expired certificate. Members replace their connections before they reach this
@@ -27,14 +27,14 @@ const GRACE: Duration = Duration::from_mins(6);
 
 /// How long a connection may last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Age {
+pub struct ConnectionAgeLimits {
     /// The age at which the client is asked to close the connection.
     pub max: Duration,
     /// How long after `max` the connection is forcibly closed, even with requests in flight.
     pub grace: Duration,
 }
 
-impl Age {
+impl ConnectionAgeLimits {
     /// The limits that vipd uses in production.
     pub const USUAL: Self = Self { max: AGE_MAX, grace: GRACE };
 
@@ -47,19 +47,19 @@ const FIRST_BYTE: Duration = Duration::from_secs(5);
 
 /// The caller of a request. It is stored in the request's extensions.
 #[derive(Clone, Debug)]
-pub struct Caller {
-    pub from: Origin,
-    pub principal: Principal,
+pub struct RpcCaller {
+    pub from: CallerAddress,
+    pub principal: CallerPrincipal,
     /// The connection's slot in the limiter. It is freed once the connection is closed and all its requests have
     /// completed.
     pub slot: Arc<ConnectionSlot>,
     /// Set if the connection is over a limit, and is open only so that its requests can be refused with that reason.
-    pub crowded: Option<Crowded>,
+    pub limit_error: Option<ConnectionLimitError>,
 }
 
 /// The origin of a call, for the log.
 #[derive(Clone, Copy, Debug)]
-pub enum Origin {
+pub enum CallerAddress {
     Tcp(SocketAddr),
     /// A caller on the unix socket. `pid` is its process ID, if the kernel reports it.
     Unix {
@@ -67,12 +67,12 @@ pub enum Origin {
     },
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for CallerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Tcp(address) => address.fmt(f),
-            Origin::Unix { pid: Some(pid) } => write!(f, "process {pid}"),
-            Origin::Unix { pid: None } => f.write_str("a process"),
+            CallerAddress::Tcp(address) => address.fmt(f),
+            CallerAddress::Unix { pid: Some(pid) } => write!(f, "process {pid}"),
+            CallerAddress::Unix { pid: None } => f.write_str("a process"),
         }
     }
 }
@@ -80,19 +80,19 @@ impl fmt::Display for Origin {
 /// A connection whose caller has been identified. It is closed when it reaches its maximum age, even if requests are in
 /// flight.
 #[derive(Debug)]
-pub struct Known<S> {
+pub struct IdentifiedConnection<S> {
     /// Bytes that have been taken from `stream` already, and that are read first.
     unread: &'static [u8],
-    stream: MaxAge<S>,
-    caller: Caller,
-    age: Age,
+    stream: AgeLimitedStream<S>,
+    caller: RpcCaller,
+    age: ConnectionAgeLimits,
     /// Whether the other end has sent its first byte.
     spoken: bool,
 }
 
-impl<S> Known<S> {
-    pub fn new(stream: S, caller: Caller, age: Age) -> Self {
-        Self { unread: &[], stream: MaxAge::new(stream, FIRST_BYTE), caller, age, spoken: false }
+impl<S> IdentifiedConnection<S> {
+    pub fn new(stream: S, caller: RpcCaller, age: ConnectionAgeLimits) -> Self {
+        Self { unread: &[], stream: AgeLimitedStream::new(stream, FIRST_BYTE), caller, age, spoken: false }
     }
 
     /// Replays the preface to the HTTP/2 server, because `detect` has consumed it.
@@ -101,15 +101,15 @@ impl<S> Known<S> {
     }
 }
 
-impl<S> Connected for Known<S> {
-    type ConnectInfo = Caller;
+impl<S> Connected for IdentifiedConnection<S> {
+    type ConnectInfo = RpcCaller;
 
-    fn connect_info(&self) -> Caller {
+    fn connect_info(&self) -> RpcCaller {
         self.caller.clone()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for IdentifiedConnection<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -131,7 +131,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Known<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for IdentifiedConnection<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
 
-use crate::tls::Wire;
+use crate::tls::MaybeTlsStream;
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 pub(super) const HTTP2: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -18,7 +18,7 @@ pub const LIFELINE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol of a connection to the peer port.
-pub enum Protocol {
+pub enum PeerPortProtocol {
     /// gRPC calls.
     Http2,
     Lifeline,
@@ -26,12 +26,12 @@ pub enum Protocol {
 
 /// Detects the protocol from the first 24 bytes, which it consumes. Returns `None` on a timeout or an unknown preface, in
 /// which case `accept.rs` closes the connection without responding.
-pub async fn detect(wire: &mut Wire) -> Option<Protocol> {
+pub async fn detect(wire: &mut MaybeTlsStream) -> Option<PeerPortProtocol> {
     let mut preface = [0; 24];
     tokio::time::timeout(PREFACE_TIMEOUT, wire.read_exact(&mut preface)).await.ok()?.ok()?;
     match preface {
-        HTTP2 => Some(Protocol::Http2),
-        LIFELINE => Some(Protocol::Lifeline),
+        HTTP2 => Some(PeerPortProtocol::Http2),
+        LIFELINE => Some(PeerPortProtocol::Lifeline),
         _ => None,
     }
 }

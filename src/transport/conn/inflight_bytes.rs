@@ -16,8 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 
-use super::caller::Caller;
-use super::limits::{BODY_DEADLINE, Bounds, MESSAGE_MAX_BYTES};
+use super::caller::RpcCaller;
+use super::limits::{BODY_DEADLINE, Http2Limits, MESSAGE_MAX_BYTES};
 
 /// A layer that limits the in-flight request bytes on one port. Requests from members' addresses have a separate limit,
 /// so that other callers cannot crowd them out.
@@ -35,28 +35,28 @@ struct InflightBytes {
 }
 
 impl InflightLimitLayer {
-    pub fn new(bounds: &Bounds) -> Self {
+    pub fn new(bounds: &Http2Limits) -> Self {
         let meter = |max_bytes| InflightBytes { received: Arc::default(), max_bytes };
         Self { members: meter(bounds.members_bytes), others: meter(bounds.others_bytes) }
     }
 }
 
 impl<S> tower::Layer<S> for InflightLimitLayer {
-    type Service = Metered<S>;
+    type Service = InflightLimitService<S>;
 
-    fn layer(&self, inner: S) -> Metered<S> {
-        Metered { inner, meters: self.clone() }
+    fn layer(&self, inner: S) -> InflightLimitService<S> {
+        InflightLimitService { inner, meters: self.clone() }
     }
 }
 
 /// Wraps a service and counts its request bodies against the in-flight limit.
 #[derive(Clone, Debug)]
-pub struct Metered<S> {
+pub struct InflightLimitService<S> {
     inner: S,
     meters: InflightLimitLayer,
 }
 
-impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for Metered<S> {
+impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for InflightLimitService<S> {
     type Response = S::Response;
     type Error = S::Error;
     type Future = S::Future;
@@ -66,20 +66,18 @@ impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for Metered
     }
 
     fn call(&mut self, request: Request<Body>) -> S::Future {
-        let caller = request.extensions().get::<Caller>();
+        let caller = request.extensions().get::<RpcCaller>();
         let is_members = caller.is_some_and(|caller| caller.slot.is_members());
         let meter = if is_members { &self.meters.members } else { &self.meters.others };
         let (meter, deadline) = (meter.clone(), Box::pin(sleep(BODY_DEADLINE)));
-        self.inner.call(
-            request.map(|inner| {
-                Body::new(Incoming { inner, meter, head: Vec::new(), read: 0, held: 0, deadline })
-            }),
-        )
+        self.inner.call(request.map(|inner| {
+            Body::new(MeteredRequestBody { inner, meter, head: Vec::new(), read: 0, held: 0, deadline })
+        }))
     }
 }
 
 /// Wraps a request body to enforce the in-flight limit and `BODY_DEADLINE` while the body is being received.
-struct Incoming {
+struct MeteredRequestBody {
     inner: Body,
     meter: InflightBytes,
     /// The part of the five-byte gRPC message prefix that has arrived so far.
@@ -94,7 +92,7 @@ struct Incoming {
 /// The size of a gRPC message's prefix: one byte for the compression flag, and four for the message's length.
 const HEAD_BYTES: usize = 5;
 
-impl Incoming {
+impl MeteredRequestBody {
     /// Adds `data` to the in-flight total, and returns true if the total is still within the limit. A message counts
     /// with its full declared length as soon as its prefix arrives, because the decoder allocates that much up front.
     fn count(&mut self, data: &Bytes) -> bool {
@@ -115,7 +113,7 @@ impl Incoming {
     }
 }
 
-impl http_body::Body for Incoming {
+impl http_body::Body for MeteredRequestBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -147,7 +145,7 @@ impl http_body::Body for Incoming {
     }
 }
 
-impl Drop for Incoming {
+impl Drop for MeteredRequestBody {
     fn drop(&mut self) {
         self.meter.received.fetch_sub(self.held, Ordering::Relaxed);
     }

@@ -31,20 +31,20 @@ pub struct ConnectionLimits {
     .0.per_other_address,
     .0.others_total
 )]
-pub struct Crowded(pub ConnectionLimits);
+pub struct ConnectionLimitError(pub ConnectionLimits);
 
 /// Counts the connections of one listener. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ConnectionLimiter(Arc<Inner>);
+pub struct ConnectionLimiter(Arc<ConnectionLimiterState>);
 
 #[derive(Debug)]
-struct Inner {
+struct ConnectionLimiterState {
     limits: ConnectionLimits,
-    counts: Mutex<Counts>,
+    counts: Mutex<OpenConnectionCounts>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct OpenConnectionCounts {
     members: BTreeSet<IpAddr>,
     taken: BTreeMap<IpAddr, usize>,
     /// The number of connections from non-member addresses. A connection is classified when it is accepted, so it stays
@@ -86,7 +86,7 @@ fn plain(address: IpAddr) -> IpAddr {
 
 impl ConnectionLimiter {
     pub fn new(limits: ConnectionLimits) -> Self {
-        Self(Arc::new(Inner { limits, counts: Mutex::default() }))
+        Self(Arc::new(ConnectionLimiterState { limits, counts: Mutex::default() }))
     }
 
     pub fn limits(&self) -> ConnectionLimits {

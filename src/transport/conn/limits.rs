@@ -45,7 +45,7 @@ pub const TURNED_AWAY: ConnectionLimits = ConnectionLimits {
 
 /// The limits on concurrent streams and buffered request data for one port.
 #[derive(Debug)]
-pub struct Bounds {
+pub struct Http2Limits {
     /// How many streams one connection may have open. A member uses fewer than ten, unless it is delegating many
     /// operators' requests to the leader. An operator uses one.
     pub streams: u32,
@@ -59,7 +59,7 @@ pub struct Bounds {
     pub others_bytes: usize,
 }
 
-pub const PEER_BOUNDS: Bounds = Bounds {
+pub const PEER_HTTP2_LIMITS: Http2Limits = Http2Limits {
     streams: 64,
     stream_window_bytes: 256 * 1024,
     connection_window_bytes: 256 * 1024,
@@ -67,7 +67,7 @@ pub const PEER_BOUNDS: Bounds = Bounds {
     others_bytes: 8 * 1024 * 1024,
 };
 
-pub const OPERATOR_BOUNDS: Bounds = Bounds {
+pub const OPERATOR_HTTP2_LIMITS: Http2Limits = Http2Limits {
     streams: 16,
     stream_window_bytes: 64 * 1024,
     connection_window_bytes: 64 * 1024,

@@ -14,12 +14,12 @@ use tokio::time::Sleep;
 
 /// A connection with a maximum age. Once it has expired, all operations fail, including pending ones.
 #[derive(Debug)]
-pub struct MaxAge<W> {
+pub struct AgeLimitedStream<W> {
     wire: W,
     until: Pin<Box<Sleep>>,
 }
 
-impl<W> MaxAge<W> {
+impl<W> AgeLimitedStream<W> {
     pub fn new(wire: W, age: Duration) -> Self {
         Self { wire, until: Box::pin(tokio::time::sleep(age)) }
     }
@@ -37,7 +37,7 @@ impl<W> MaxAge<W> {
     }
 }
 
-impl<W: AsyncRead + Unpin> AsyncRead for MaxAge<W> {
+impl<W: AsyncRead + Unpin> AsyncRead for AgeLimitedStream<W> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -48,7 +48,7 @@ impl<W: AsyncRead + Unpin> AsyncRead for MaxAge<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for MaxAge<W> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for AgeLimitedStream<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
         Pin::new(&mut self.wire).poll_write(cx, bytes)
@@ -87,13 +87,13 @@ mod tests {
     #[tokio::test]
     async fn pending_reads_and_writes_time_out() {
         let (mine, _theirs) = tokio::io::duplex(8);
-        let mut aged = MaxAge::new(mine, Duration::from_millis(50));
+        let mut aged = AgeLimitedStream::new(mine, Duration::from_millis(50));
         let written = tokio::time::timeout(Duration::from_secs(10), aged.write_all(&[0; 9])).await.unwrap();
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(aged.flush().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(aged.shutdown().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         let (mine, _theirs) = tokio::io::duplex(8);
-        let mut aged = MaxAge::new(mine, Duration::from_hours(1));
+        let mut aged = AgeLimitedStream::new(mine, Duration::from_hours(1));
         aged.lasts(Duration::from_millis(50));
         let read = tokio::time::timeout(Duration::from_secs(10), aged.read(&mut [0])).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);

@@ -1,12 +1,12 @@
 //! Defines which roles may call each method. Every request is checked against this table before it reaches a service.
 //! Nobody may call a method that is missing from the table.
 
-use crate::tls::{Principal, Role};
+use crate::tls::{AccessRole, CallerPrincipal};
 
-use Role::{Member, Operator, Viewer};
+use AccessRole::{Member, Operator, Viewer};
 
 /// Every gRPC method that vipd serves, and the roles that may call it.
-pub const TABLE: &[(&str, &[Role])] = &[
+pub const TABLE: &[(&str, &[AccessRole])] = &[
     ("/vipd.v1.Admin/GetStatus", &[Operator, Viewer]),
     ("/vipd.v1.Admin/GetHistory", &[Operator, Viewer]),
     ("/vipd.v1.Admin/ChangeMembers", &[Operator]),
@@ -35,7 +35,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
 
 /// Why a request is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Denied {
+pub enum AuthorizationError {
     #[error("nobody may call {0}")]
     NoSuchMethod(String),
     #[error("{who} may not call {method}: that is for {roles}")]
@@ -46,7 +46,7 @@ pub enum Denied {
 
 /// Checks a request that another member has delegated. `role` is the original caller's role, as reported by the
 /// delegating member. An empty role is refused. Without TLS, `rpc/delegated.rs` skips this check.
-pub fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), Denied> {
+pub fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), AuthorizationError> {
     let roles = TABLE.iter().find(|(listed, _)| *listed == method).map_or_default(|(_, roles)| *roles);
     if roles.iter().any(|listed| listed.into_str() == role) {
         return Ok(());
@@ -54,17 +54,21 @@ pub fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), Den
     Err(denied(if who.is_empty() { "nobody" } else { who }, method, roles))
 }
 
-fn denied(who: &str, method: &'static str, roles: &[Role]) -> Denied {
+fn denied(who: &str, method: &'static str, roles: &[AccessRole]) -> AuthorizationError {
     let roles: Vec<&str> = roles.iter().map(|r| r.into_str()).collect();
-    Denied::Role { who: who.to_owned(), method, roles: roles.join(" and ") }
+    AuthorizationError::Role { who: who.to_owned(), method, roles: roles.join(" and ") }
 }
 
 /// Checks that `principal` may call the method at `path`, and returns the roles that the method allows. With
 /// `tls.insecure`, TCP callers have no role, and anyone who can reach the port may call every method in `TABLE`.
-pub fn check(principal: Option<&Principal>, path: &str) -> Result<&'static [Role], Denied> {
+pub fn check(
+    principal: Option<&CallerPrincipal>,
+    path: &str,
+) -> Result<&'static [AccessRole], AuthorizationError> {
     let listed = TABLE.iter().find(|(method, _)| *method == path);
-    let (method, roles) = *listed.ok_or_else(|| Denied::NoSuchMethod(path.chars().take(200).collect()))?;
-    let principal = principal.ok_or(Denied::Unknown)?;
+    let (method, roles) =
+        *listed.ok_or_else(|| AuthorizationError::NoSuchMethod(path.chars().take(200).collect()))?;
+    let principal = principal.ok_or(AuthorizationError::Unknown)?;
     match principal.role() {
         Some(role) if !roles.contains(&role) => Err(denied(&principal.to_string(), method, roles)),
         Some(_) | None => Ok(roles),
@@ -72,6 +76,6 @@ pub fn check(principal: Option<&Principal>, path: &str) -> Result<&'static [Role
 }
 
 /// Whether only operators may call the method. Such calls are logged.
-pub fn is_for_operators(roles: &[Role]) -> bool {
+pub fn is_for_operators(roles: &[AccessRole]) -> bool {
     roles == [Operator]
 }

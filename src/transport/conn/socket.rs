@@ -15,11 +15,11 @@ use rustix::process::umask;
 use tokio::net::{UnixListener, unix::UCred};
 use tokio::sync::Semaphore;
 
-use crate::tls::{Principal, Role};
+use crate::tls::{AccessRole, CallerPrincipal};
 
 /// Why vipd cannot listen on the socket.
 #[derive(Debug, thiserror::Error)]
-pub enum SocketError {
+pub enum UnixSocketError {
     #[error("cannot listen on {} (admin.socket): {source}; the directory must exist and be writable", .path.display())]
     Listen { path: PathBuf, source: io::Error },
     #[error("{} (admin.socket) exists but is not a socket; move it away, or name another path", .0.display())]
@@ -51,18 +51,18 @@ const VIEWERS: &str = "vipd-view";
 
 /// Decides which processes are operators.
 #[derive(Clone, Debug)]
-pub struct SocketAuthenticator {
+pub struct UnixSocketAuthenticator {
     own: (Uid, Option<Gid>),
     group: Option<Gid>,
     lookups: Arc<Semaphore>,
 }
 
-impl SocketAuthenticator {
+impl UnixSocketAuthenticator {
     /// Creates an authenticator that grants the operator role to root, to the daemon's own user, and to the users in
     /// `group`. The daemon's own group also gets that role, unless it is the `VIEWERS` group.
-    pub fn new(group: Option<&str>) -> Result<Self, SocketError> {
+    pub fn new(group: Option<&str>) -> Result<Self, UnixSocketError> {
         let id_of = |name: &str| Group::from_name(name).ok().flatten().map(|group| group.gid);
-        let group = group.map(|name| id_of(name).ok_or_else(|| SocketError::NoGroup(name.to_owned())));
+        let group = group.map(|name| id_of(name).ok_or_else(|| UnixSocketError::NoGroup(name.to_owned())));
         let own_group = Some(Gid::effective()).filter(|own| id_of(VIEWERS) != Some(*own));
         let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
         Ok(Self { own: (Uid::effective(), own_group), group: group.transpose()?, lookups })
@@ -70,7 +70,7 @@ impl SocketAuthenticator {
 
     /// Identifies the connecting process. A process that is not an operator gets the viewer role, because the socket's
     /// permissions let only operators and viewers connect.
-    pub async fn principal(&self, peer: &UCred) -> Principal {
+    pub async fn principal(&self, peer: &UCred) -> CallerPrincipal {
         let (uid, gid) = (Uid::from_raw(peer.uid()), Gid::from_raw(peer.gid()));
         let operator = self.is_operator(uid, gid)
             || match self.group {
@@ -79,7 +79,10 @@ impl SocketAuthenticator {
                 }
                 None => false,
             };
-        Principal::Local { role: if operator { Role::Operator } else { Role::Viewer }, uid: peer.uid() }
+        CallerPrincipal::Local {
+            role: if operator { AccessRole::Operator } else { AccessRole::Viewer },
+            uid: peer.uid(),
+        }
     }
 
     fn is_operator(&self, uid: Uid, gid: Gid) -> bool {
@@ -88,8 +91,8 @@ impl SocketAuthenticator {
 
     /// Creates the socket at `path` with mode 0660, and assigns it to `group`. Replaces a stale socket from an earlier
     /// process.
-    pub fn listen(&self, path: &Path, group: Option<&str>) -> Result<UnixListener, SocketError> {
-        let failed = |source| SocketError::Listen { path: path.to_owned(), source };
+    pub fn listen(&self, path: &Path, group: Option<&str>) -> Result<UnixListener, UnixSocketError> {
+        let failed = |source| UnixSocketError::Listen { path: path.to_owned(), source };
         let listener = bind(path)?;
         if let (Some(gid), Some(group)) = (self.group, group) {
             set_group(path, gid, group)?;
@@ -100,27 +103,27 @@ impl SocketAuthenticator {
 }
 
 /// Creates a socket that every user may open. The caller has to authorize each connection.
-pub fn listen_for_everybody(path: &Path) -> Result<UnixListener, SocketError> {
+pub fn listen_for_everybody(path: &Path) -> Result<UnixListener, UnixSocketError> {
     let listener = bind(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
-        .map_err(|source| SocketError::Listen { path: path.to_owned(), source })?;
+        .map_err(|source| UnixSocketError::Listen { path: path.to_owned(), source })?;
     Ok(listener)
 }
 
 /// Creates a socket that only vipd's own user may open. Replaces a stale socket from an earlier process.
-fn bind(path: &Path) -> Result<UnixListener, SocketError> {
-    let failed = |source| SocketError::Listen { path: path.to_owned(), source };
+fn bind(path: &Path) -> Result<UnixListener, UnixSocketError> {
+    let failed = |source| UnixSocketError::Listen { path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).map_err(failed)?;
     }
     match std::fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => {
             if is_in_use(path) {
-                return Err(SocketError::InUse(path.to_owned()));
+                return Err(UnixSocketError::InUse(path.to_owned()));
             }
             std::fs::remove_file(path).map_err(failed)?;
         }
-        Ok(_) => return Err(SocketError::NoSocket(path.to_owned())),
+        Ok(_) => return Err(UnixSocketError::NoSocket(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error)),
     }
@@ -136,15 +139,15 @@ fn bind(path: &Path) -> Result<UnixListener, SocketError> {
 
 /// Looks up users, with a timeout and a limit on concurrent lookups.
 #[derive(Debug)]
-pub struct UserDatabase(Arc<Semaphore>);
+pub struct UnixUserDatabase(Arc<Semaphore>);
 
-impl Default for UserDatabase {
+impl Default for UnixUserDatabase {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(LOOKUPS_MAX)))
     }
 }
 
-impl UserDatabase {
+impl UnixUserDatabase {
     /// Returns true if `user` (a name or a numeric ID) resolves to `uid`. Returns false if the lookup times out.
     pub async fn has_uid(&self, user: &str, uid: u32) -> bool {
         if let Ok(number) = user.parse::<u32>() {
@@ -185,8 +188,9 @@ async fn is_confirmed(
     tokio::time::timeout(deadline, asked).await.unwrap_or(false)
 }
 
-fn set_group(path: &Path, gid: Gid, group: &str) -> Result<(), SocketError> {
-    let not_given = |source| SocketError::NotGiven { path: path.to_owned(), group: group.to_owned(), source };
+fn set_group(path: &Path, gid: Gid, group: &str) -> Result<(), UnixSocketError> {
+    let not_given =
+        |source| UnixSocketError::NotGiven { path: path.to_owned(), group: group.to_owned(), source };
     let now = std::fs::metadata(path).map_err(not_given)?.gid();
     if now == gid.as_raw() {
         return Ok(());
@@ -216,10 +220,10 @@ mod tests {
     async fn a_live_socket_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("admin.sock");
-        let authenticator = SocketAuthenticator::new(None).unwrap();
+        let authenticator = UnixSocketAuthenticator::new(None).unwrap();
         let first = authenticator.listen(&path, None).unwrap();
         let refused = authenticator.listen(&path, None).unwrap_err();
-        assert_matches!(refused, SocketError::InUse(_));
+        assert_matches!(refused, UnixSocketError::InUse(_));
         // The socket of a dead process is replaced.
         drop(first);
         assert!(path.exists());

@@ -8,7 +8,7 @@ use x509_parser::oid_registry::Oid;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey;
 
-use super::identity::Role;
+use super::identity::AccessRole;
 
 /// The object identifiers of the algorithms and curves that `ring` can verify (RFC 5480, 5758, 8017 and 8410).
 const ED25519: &str = "1.3.101.112";
@@ -31,7 +31,7 @@ const RSA_BITS_MAX_CA: usize = 8192;
 
 /// What is wrong with one certificate of a chain.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Flaw {
+pub enum CertificateFlaw {
     #[error("the key of \"{subject}\" is {kind}, which vipd does not support")]
     Key { subject: String, kind: String },
     #[error("\"{subject}\" is signed with {algorithm}, which vipd does not support")]
@@ -44,21 +44,23 @@ pub enum Flaw {
     NoIssuer { issuer: String },
 }
 
-impl Flaw {
+impl CertificateFlaw {
     /// Returns advice on how to fix this flaw.
     pub(super) fn next(&self) -> &'static str {
         match self {
-            Flaw::Key { .. } => {
+            CertificateFlaw::Key { .. } => {
                 "use ECDSA on the named curve P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits, for this \
                  certificate and for its CAs"
             }
-            Flaw::Signature { .. } => "have the CA sign that certificate with SHA-256 or SHA-384",
-            Flaw::Usage { .. } => {
+            CertificateFlaw::Signature { .. } => "have the CA sign that certificate with SHA-256 or SHA-384",
+            CertificateFlaw::Usage { .. } => {
                 "have it issued for client and server authentication (clientAuth and serverAuth); operators and viewers \
                  need only clientAuth"
             }
-            Flaw::NotCa { .. } => "have the certificate issued by a CA, whose own certificate says CA:TRUE",
-            Flaw::NoIssuer { .. } => {
+            CertificateFlaw::NotCa { .. } => {
+                "have the certificate issued by a CA, whose own certificate says CA:TRUE"
+            }
+            CertificateFlaw::NoIssuer { .. } => {
                 "if that is an intermediate CA, append its certificate to tls.cert; if it is the root CA, put it into \
                  tls.ca; vipctl certs show names each certificate's issuer"
             }
@@ -67,7 +69,11 @@ impl Flaw {
 }
 
 /// Follows the issuers from the first certificate in `chain` up to one of `roots`, and returns the first flaw found.
-pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Option<Flaw> {
+pub(super) fn flaw(
+    role: AccessRole,
+    chain: &[CertificateDer<'_>],
+    roots: &[CertificateDer<'_>],
+) -> Option<CertificateFlaw> {
     let (chain, roots) = (parse_all(chain), parse_all(roots));
     let mut current = chain.first()?;
     // Limit the steps to the chain's length, because certificates may name each other as issuers in a cycle.
@@ -84,10 +90,10 @@ pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[Certificat
             return None;
         }
         let Some(issuer) = chain.iter().find(is_issuer) else {
-            return Some(Flaw::NoIssuer { issuer: current.issuer().to_string() });
+            return Some(CertificateFlaw::NoIssuer { issuer: current.issuer().to_string() });
         };
         if !issuer.is_ca() {
-            return Some(Flaw::NotCa { subject: issuer.subject().to_string() });
+            return Some(CertificateFlaw::NotCa { subject: issuer.subject().to_string() });
         }
         if let Some(flaw) = key_flaw(issuer, RSA_BITS_MAX_CA) {
             return Some(flaw);
@@ -99,7 +105,7 @@ pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[Certificat
 
 /// Returns the flaw, if any, that prevents vipd from signing with the leaf certificate's key. The leaf is the first
 /// non-CA certificate in `chain`.
-pub(super) fn own_key_flaw(chain: &[CertificateDer<'_>]) -> Option<Flaw> {
+pub(super) fn own_key_flaw(chain: &[CertificateDer<'_>]) -> Option<CertificateFlaw> {
     key_flaw(parse_all(chain).iter().find(|certificate| !certificate.is_ca())?, RSA_BITS_MAX_OWN)
 }
 
@@ -108,7 +114,7 @@ pub(super) fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Vec<X509Certificat
     all.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect()
 }
 
-fn key_flaw(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<Flaw> {
+fn key_flaw(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<CertificateFlaw> {
     let key = certificate.public_key();
     let algorithm = &key.algorithm.algorithm;
     let kind = match key.parsed() {
@@ -128,12 +134,12 @@ fn key_flaw(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<Fl
         _ if algorithm.to_id_string() == ED25519 => return None,
         _ => format!("of the type {}", name_of(algorithm)),
     };
-    Some(Flaw::Key { subject: certificate.subject().to_string(), kind })
+    Some(CertificateFlaw::Key { subject: certificate.subject().to_string(), kind })
 }
 
-fn signature_flaw(certificate: &X509Certificate<'_>) -> Option<Flaw> {
+fn signature_flaw(certificate: &X509Certificate<'_>) -> Option<CertificateFlaw> {
     let algorithm = &certificate.signature_algorithm.algorithm;
-    (!SIGNATURES.contains(&algorithm.to_id_string().as_str())).then(|| Flaw::Signature {
+    (!SIGNATURES.contains(&algorithm.to_id_string().as_str())).then(|| CertificateFlaw::Signature {
         subject: certificate.subject().to_string(),
         algorithm: name_of(algorithm),
     })
@@ -141,15 +147,15 @@ fn signature_flaw(certificate: &X509Certificate<'_>) -> Option<Flaw> {
 
 /// Checks the extended key usage for `role`. A certificate without that extension is valid for every purpose. On an
 /// intermediate CA, the extension also limits the certificates below it.
-fn usage_flaw(role: Role, certificate: &X509Certificate<'_>) -> Option<Flaw> {
+fn usage_flaw(role: AccessRole, certificate: &X509Certificate<'_>) -> Option<CertificateFlaw> {
     let allowed = certificate.extended_key_usage().ok()??.value;
-    let usage = match (allowed.client_auth, allowed.server_auth || role != Role::Member) {
+    let usage = match (allowed.client_auth, allowed.server_auth || role != AccessRole::Member) {
         (true, true) => return None,
         (true, false) => "serverAuth",
         (false, true) => "clientAuth",
         (false, false) => "clientAuth and serverAuth",
     };
-    Some(Flaw::Usage { subject: certificate.subject().to_string(), usage })
+    Some(CertificateFlaw::Usage { subject: certificate.subject().to_string(), usage })
 }
 
 fn name_of(oid: &Oid<'_>) -> String {

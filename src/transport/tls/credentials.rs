@@ -22,18 +22,18 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use self::exchange::{Fetched, Offered};
-pub use self::exchange::{Offer, Taken};
-use self::kept::Saved;
+pub use self::exchange::{CrlFetchOutcome, PeerCrlOffer};
+use self::exchange::{CrlFetchTracker, OfferedCrls};
+use self::kept::SavedCrlVersion;
 pub use self::kept::kept_lists;
-use super::error::{ConnectError, LoadError};
-use super::expiry::Lifetime;
-use super::identity::{Identity, Port, Principal, Role};
-use super::lists::List;
-use super::material::{Files, Material, Version};
-use super::sessions::{Session, Sessions};
-use super::verify::{Clients, ExpectedPeer, Server, provider};
-use super::wire::Wire;
+use super::error::{TlsLoadError, TransportConnectError};
+use super::expiry::CertificateLifetime;
+use super::identity::{AccessRole, CallerPrincipal, CertificateIdentity, ListenerPortKind};
+use super::lists::ParsedCrl;
+use super::material::{TlsFilePaths, TlsFileVersions, TlsMaterial};
+use super::sessions::{OpenTlsSessions, TlsSession};
+use super::verify::{ClientCertificateVerifier, ExpectedPeer, ServerCertificateVerifier, provider};
+use super::wire::MaybeTlsStream;
 use vipd_config::Config;
 use vipd_model::{Name, WallMs};
 use vipd_runtime::{background, clock, dns};
@@ -56,24 +56,24 @@ const LINGER_BYTES: u64 = 64 * 1024;
 
 /// The certificate, key, CAs and revocation lists that are currently in use.
 #[derive(Debug)]
-pub struct Credentials {
-    files: Files,
-    wanted: Wanted,
-    ready: RwLock<Arc<Ready>>,
+pub struct TlsCredentials {
+    files: TlsFilePaths,
+    expected_holder: ExpectedCertificateHolder,
+    active: RwLock<Arc<ActiveTlsState>>,
     /// Held while the next `ready` is built from the current one, so that a concurrent change loses no list.
     changing: Mutex<()>,
     changed: watch::Sender<()>,
-    sessions: Sessions,
-    offered: Mutex<Offered>,
-    fetched: Mutex<Fetched>,
-    saved: Mutex<Option<Saved>>,
+    sessions: OpenTlsSessions,
+    offered: Mutex<OfferedCrls>,
+    fetched: Mutex<CrlFetchTracker>,
+    saved: Mutex<Option<SavedCrlVersion>>,
     /// What was wrong with the lists in the data directory at the start.
     damage: Option<String>,
 }
 
 /// Whose certificate the file must contain.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Wanted {
+enum ExpectedCertificateHolder {
     /// The certificate of this member.
     Member { cluster: Name, name: Name },
     /// The certificate of any operator or viewer.
@@ -81,35 +81,35 @@ enum Wanted {
 }
 
 #[derive(Debug)]
-struct Ready {
+struct ActiveTlsState {
     /// The version of the files, taken just before they were read.
-    version: Version,
-    material: Material,
+    version: TlsFileVersions,
+    material: TlsMaterial,
     peer: Arc<ServerConfig>,
     operators: Arc<ServerConfig>,
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Loads the files of a member.
-    pub fn of_member(files: Files, cluster: &Name, name: &Name) -> Result<Self, LoadError> {
-        Self::load(files, Wanted::Member { cluster: cluster.clone(), name: name.clone() })
+    pub fn of_member(files: TlsFilePaths, cluster: &Name, name: &Name) -> Result<Self, TlsLoadError> {
+        Self::load(files, ExpectedCertificateHolder::Member { cluster: cluster.clone(), name: name.clone() })
     }
 
     /// Loads the TLS files of an operator or a viewer. The cluster name is taken from the certificate.
-    pub fn of_person(files: Files) -> Result<Self, LoadError> {
-        Self::load(files, Wanted::Person)
+    pub fn of_person(files: TlsFilePaths) -> Result<Self, TlsLoadError> {
+        Self::load(files, ExpectedCertificateHolder::Person)
     }
 
-    fn load(files: Files, wanted: Wanted) -> Result<Self, LoadError> {
+    fn load(files: TlsFilePaths, wanted: ExpectedCertificateHolder) -> Result<Self, TlsLoadError> {
         let (version, material) = read(&files, &wanted)?;
         Ok(Self {
             files,
-            wanted,
-            offered: Mutex::new(Offered::new(material.revocations())),
-            ready: RwLock::new(Arc::new(Ready::new(version, material)?)),
+            expected_holder: wanted,
+            offered: Mutex::new(OfferedCrls::new(material.revocations())),
+            active: RwLock::new(Arc::new(ActiveTlsState::new(version, material)?)),
             changing: Mutex::default(),
             changed: watch::Sender::default(),
-            sessions: Sessions::default(),
+            sessions: OpenTlsSessions::default(),
             fetched: Mutex::default(),
             saved: Mutex::default(),
             damage: None,
@@ -118,13 +118,13 @@ impl Credentials {
 
     /// Reloads the files, and ends the connections that they no longer allow. If anything is wrong with the files, the old
     /// credentials stay in use. The revocations of earlier lists stay in force.
-    pub fn reload(&self) -> Result<(), LoadError> {
-        let (version, mut material) = read(&self.files, &self.wanted)?;
+    pub fn reload(&self) -> Result<(), TlsLoadError> {
+        let (version, mut material) = read(&self.files, &self.expected_holder)?;
         let _changing = self.changing.lock();
-        material.add_lists(self.ready().material.revocations().all().cloned());
+        material.add_lists(self.active().material.revocations().all().cloned());
         material.refuse_own_revocation(&self.files)?;
         material.prune_lists();
-        self.replace(Ready::new(version, material)?);
+        self.replace(ActiveTlsState::new(version, material)?);
         self.announce_lists();
         self.fetched.lock().on_reload();
         for doubt in self.list_doubts() {
@@ -135,32 +135,39 @@ impl Credentials {
 
     /// Checks that a member would start with `files`, and returns their [`validity`](Self::validity). The revocation lists
     /// in memory stand in for those in the data directory.
-    pub fn check_start(&self, files: Files, config: &Config) -> Result<(WallMs, WallMs), LoadError> {
-        let wanted = Wanted::Member { cluster: config.cluster.clone(), name: config.member.clone() };
+    pub fn check_start(
+        &self,
+        files: TlsFilePaths,
+        config: &Config,
+    ) -> Result<(WallMs, WallMs), TlsLoadError> {
+        let wanted = ExpectedCertificateHolder::Member {
+            cluster: config.cluster.clone(),
+            name: config.member.clone(),
+        };
         let (_, mut material) = read(&files, &wanted)?;
-        material.add_lists(self.ready().material.revocations().all().cloned());
+        material.add_lists(self.active().material.revocations().all().cloned());
         material.refuse_own_revocation(&files)?;
         Ok((material.from, material.until))
     }
 
     /// Puts `lists` in force. Returns true if one of them was news. [`Self::settle_lists`] has to follow.
-    fn add_lists(&self, lists: Vec<Arc<List>>) -> Result<bool, rustls::Error> {
-        let before = self.ready();
+    fn add_lists(&self, lists: Vec<Arc<ParsedCrl>>) -> Result<bool, rustls::Error> {
+        let before = self.active();
         let mut material = before.material.clone();
         let has_news = material.add_lists(lists);
         if has_news {
-            self.replace(Ready::new(before.version.clone(), material)?);
+            self.replace(ActiveTlsState::new(before.version.clone(), material)?);
         }
         Ok(has_news)
     }
 
     /// Drops the lists that the added ones have made needless, and announces the result.
     fn settle_lists(&self) -> Result<(), rustls::Error> {
-        let before = self.ready();
+        let before = self.active();
         if before.material.revocations().needs_pruning() {
             let mut material = before.material.clone();
             material.prune_lists();
-            self.replace(Ready::new(before.version.clone(), material)?);
+            self.replace(ActiveTlsState::new(before.version.clone(), material)?);
             self.announce_lists();
         }
         Ok(())
@@ -168,21 +175,21 @@ impl Credentials {
 
     /// Offers the lists in force to the other members, and has them saved.
     fn announce_lists(&self) {
-        let next = Offered::new(self.ready().material.revocations());
+        let next = OfferedCrls::new(self.active().material.revocations());
         let _former_lists = self.offered.lock().advance(next);
         self.changed.send_replace(());
     }
 
-    fn replace(&self, ready: Ready) {
+    fn replace(&self, ready: ActiveTlsState) {
         let ready = Arc::new(ready);
         // Free the old lists only after the lock is released, because every handshake takes that lock.
-        let _old = std::mem::replace(&mut *self.ready.write(), Arc::clone(&ready));
-        self.sessions.verify_again(&ready.material.issued);
+        let _old = std::mem::replace(&mut *self.active.write(), Arc::clone(&ready));
+        self.sessions.verify_again(&ready.material.chain_verifier);
     }
 
     /// Returns a warning for each list in `tls.crl` that should be verifiable and is not.
     pub(super) fn list_doubts(&self) -> Vec<String> {
-        self.ready().material.revocations().doubts.clone()
+        self.active().material.revocations().doubts.clone()
     }
 
     /// Returns what was wrong with the revocation lists at the start. vipd loads them before it has a log.
@@ -192,69 +199,77 @@ impl Credentials {
 
     /// Whether a file has changed since it was read.
     pub fn are_outdated(&self) -> bool {
-        self.files.version() != self.ready().version
+        self.files.version() != self.active().version
     }
 
-    fn ready(&self) -> Arc<Ready> {
-        Arc::clone(&self.ready.read())
+    fn active(&self) -> Arc<ActiveTlsState> {
+        Arc::clone(&self.active.read())
     }
 
     /// The identity in the certificate.
-    pub fn identity(&self) -> Identity {
-        self.ready().material.identity.clone()
+    pub fn identity(&self) -> CertificateIdentity {
+        self.active().material.identity.clone()
     }
 
     /// The serial number of the certificate.
     pub fn serial(&self) -> String {
-        self.ready().material.serial.clone()
+        self.active().material.serial.clone()
     }
 
     /// Returns the start and end of the period in which every certificate in the chain is valid.
     pub fn validity(&self) -> (WallMs, WallMs) {
-        let ready = self.ready();
+        let ready = self.active();
         (ready.material.from, ready.material.until)
     }
 
-    pub fn ca_lifetime(&self) -> Option<Lifetime> {
-        self.ready().material.ca
+    pub fn ca_lifetime(&self) -> Option<CertificateLifetime> {
+        self.active().material.ca
     }
 
     /// Returns when the first CA should have issued its next revocation list, or `None` if no list says so.
     pub fn next_list(&self) -> Option<WallMs> {
-        self.ready().material.revocations().next_update()
+        self.active().material.revocations().next_update()
     }
 
     /// Performs the handshake with a client on one of the ports, without a deadline. A refused client gets a TLS alert,
     /// and a moment to read it.
-    pub async fn accept(&self, port: Port, stream: TcpStream) -> Result<(Wire, Principal), ConnectError> {
-        let ready = self.ready();
+    pub async fn accept(
+        &self,
+        port: ListenerPortKind,
+        stream: TcpStream,
+    ) -> Result<(MaybeTlsStream, CallerPrincipal), TransportConnectError> {
+        let ready = self.active();
         let config = match port {
-            Port::Peer => &ready.peer,
-            Port::Operators => &ready.operators,
+            ListenerPortKind::Peer => &ready.peer,
+            ListenerPortKind::Operators => &ready.operators,
         };
         let accept = TlsAcceptor::from(Arc::clone(config)).accept(stream).into_fallible();
         let stream = match accept.await {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 linger(stream).await;
-                return Err(ConnectError::Handshake(error));
+                return Err(TransportConnectError::Handshake(error));
             }
         };
         let (wire, identity) = self.register(stream.into(), &ready)?;
-        Ok((wire, Principal::Proven(identity)))
+        Ok((wire, CallerPrincipal::Proven(identity)))
     }
 
     /// Connects to the member at `address` (`host:port`), without a deadline.
-    pub async fn connect(&self, whom: ExpectedPeer, address: &str) -> Result<Wire, ConnectError> {
-        let ready = self.ready();
-        let config =
-            client(&ready.material, whom).map_err(|e| ConnectError::Handshake(io::Error::other(e)))?;
+    pub async fn connect(
+        &self,
+        whom: ExpectedPeer,
+        address: &str,
+    ) -> Result<MaybeTlsStream, TransportConnectError> {
+        let ready = self.active();
+        let config = client(&ready.material, whom)
+            .map_err(|e| TransportConnectError::Handshake(io::Error::other(e)))?;
         let tcp = tcp(address).await?;
         // This server name is a placeholder that is neither sent nor verified. The server is identified by the URI in
         // its certificate instead.
         let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
-        let (wire, _) = self.register(stream.map_err(ConnectError::Handshake)?.into(), &ready)?;
+        let (wire, _) = self.register(stream.map_err(TransportConnectError::Handshake)?.into(), &ready)?;
         Ok(wire)
     }
 
@@ -262,56 +277,63 @@ impl Credentials {
     fn register(
         &self,
         stream: TlsStream<TcpStream>,
-        ready: &Arc<Ready>,
-    ) -> Result<(Wire, Identity), ConnectError> {
+        ready: &Arc<ActiveTlsState>,
+    ) -> Result<(MaybeTlsStream, CertificateIdentity), TransportConnectError> {
         // This should not fail, because the verifier has just parsed the same certificate.
-        let session = stream.get_ref().1.peer_certificates().and_then(Session::new).ok_or_else(|| {
-            ConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
+        let session = stream.get_ref().1.peer_certificates().and_then(TlsSession::new).ok_or_else(|| {
+            TransportConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
         })?;
         let session = Arc::new(session);
         self.sessions.add(&session);
         // A list may have arrived during the handshake.
-        let current = self.ready();
+        let current = self.active();
         if !Arc::ptr_eq(ready, &current) {
-            session.verify_again(&current.material.issued);
+            session.verify_again(&current.material.chain_verifier);
         }
         let identity = session.identity.clone();
-        Ok((Wire::Tls(Box::new(stream), session), identity))
+        Ok((MaybeTlsStream::Tls(Box::new(stream), session), identity))
     }
 }
 
-impl Ready {
-    fn new(version: Version, material: Material) -> Result<Self, rustls::Error> {
-        let peer = server(&material, Port::Peer)?;
-        let operators = server(&material, Port::Operators)?;
+impl ActiveTlsState {
+    fn new(version: TlsFileVersions, material: TlsMaterial) -> Result<Self, rustls::Error> {
+        let peer = server(&material, ListenerPortKind::Peer)?;
+        let operators = server(&material, ListenerPortKind::Operators)?;
         Ok(Self { version, peer, operators, material })
     }
 }
 
-fn read(files: &Files, wanted: &Wanted) -> Result<(Version, Material), LoadError> {
+fn read(
+    files: &TlsFilePaths,
+    wanted: &ExpectedCertificateHolder,
+) -> Result<(TlsFileVersions, TlsMaterial), TlsLoadError> {
     let version = files.version();
-    let material = Material::read(files, clock::wall())?;
+    let material = TlsMaterial::read(files, clock::wall())?;
     let found = &material.identity;
     let other =
-        |wanted: String| LoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
+        |wanted: String| TlsLoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
     match wanted {
-        Wanted::Member { cluster, name } => {
-            let mine = Identity { cluster: cluster.clone(), role: Role::Member, name: name.clone() };
+        ExpectedCertificateHolder::Member { cluster, name } => {
+            let mine = CertificateIdentity {
+                cluster: cluster.clone(),
+                role: AccessRole::Member,
+                name: name.clone(),
+            };
             if *found != mine {
                 return Err(other(mine.to_string()));
             }
         }
-        Wanted::Person if found.role == Role::Member => {
+        ExpectedCertificateHolder::Person if found.role == AccessRole::Member => {
             return Err(other("for operators and viewers".to_owned()));
         }
-        Wanted::Person => {}
+        ExpectedCertificateHolder::Person => {}
     }
     Ok((version, material))
 }
 
-fn client(material: &Material, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {
-    let server = Server {
-        issued: material.issued.clone(),
+fn client(material: &TlsMaterial, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {
+    let server = ServerCertificateVerifier {
+        chain_verifier: material.chain_verifier.clone(),
         cluster: material.identity.cluster.clone(),
         whom,
         algorithms: provider().signature_verification_algorithms,
@@ -327,9 +349,12 @@ fn client(material: &Material, whom: ExpectedPeer) -> Result<ClientConfig, rustl
     Ok(config)
 }
 
-fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let clients =
-        Clients { issued: material.issued.clone(), cluster: material.identity.cluster.clone(), port };
+fn server(material: &TlsMaterial, port: ListenerPortKind) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let clients = ClientCertificateVerifier {
+        chain_verifier: material.chain_verifier.clone(),
+        cluster: material.identity.cluster.clone(),
+        port,
+    };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(clients))
@@ -341,11 +366,11 @@ fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::
     Ok(Arc::new(config))
 }
 
-async fn tcp(address: &str) -> Result<TcpStream, ConnectError> {
+async fn tcp(address: &str) -> Result<TcpStream, TransportConnectError> {
     let addresses = dns::lookup_with_port(address).await?.into_iter();
-    let stream = first_to_connect(addresses.take(ADDRESSES_MAX)).await.map_err(ConnectError::Tcp)?;
+    let stream = first_to_connect(addresses.take(ADDRESSES_MAX)).await.map_err(TransportConnectError::Tcp)?;
     // Disable Nagle's algorithm, which would delay small messages such as votes.
-    stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
+    stream.set_nodelay(true).map_err(TransportConnectError::Tcp)?;
     Ok(stream)
 }
 
@@ -380,27 +405,31 @@ async fn linger(mut stream: TcpStream) {
 
 /// Whether connections to a member use mutual TLS or plain TCP.
 #[derive(Clone, Debug)]
-pub enum Transport {
+pub enum ClusterTransport {
     /// Without TLS (`tls.insecure`).
     Insecure,
-    Mutual(Arc<Credentials>),
+    Mutual(Arc<TlsCredentials>),
 }
 
-impl Transport {
+impl ClusterTransport {
     /// Loads and validates a member's TLS files, together with the revocation lists in its data directory.
-    pub fn of_member(config: &Config) -> Result<Self, LoadError> {
-        let Some(files) = Files::of(&config.tls) else { return Ok(Transport::Insecure) };
-        let mut credentials = Credentials::of_member(files, &config.cluster, &config.member)?;
+    pub fn of_member(config: &Config) -> Result<Self, TlsLoadError> {
+        let Some(files) = TlsFilePaths::of(&config.tls) else { return Ok(ClusterTransport::Insecure) };
+        let mut credentials = TlsCredentials::of_member(files, &config.cluster, &config.member)?;
         let mut restore = || credentials.restore_lists(&config.data_dir);
         // A host that cannot start a thread still needs the lists.
         background::run(&mut restore).unwrap_or_else(|_| restore())?;
-        Ok(Transport::Mutual(Arc::new(credentials)))
+        Ok(ClusterTransport::Mutual(Arc::new(credentials)))
     }
 
-    pub async fn accept(&self, port: Port, stream: TcpStream) -> Result<(Wire, Principal), ConnectError> {
+    pub async fn accept(
+        &self,
+        port: ListenerPortKind,
+        stream: TcpStream,
+    ) -> Result<(MaybeTlsStream, CallerPrincipal), TransportConnectError> {
         match self {
-            Transport::Insecure => Ok((Wire::Plain(stream), Principal::Unproven)),
-            Transport::Mutual(credentials) => credentials.accept(port, stream).await,
+            ClusterTransport::Insecure => Ok((MaybeTlsStream::Plain(stream), CallerPrincipal::Unproven)),
+            ClusterTransport::Mutual(credentials) => credentials.accept(port, stream).await,
         }
     }
 
@@ -410,20 +439,20 @@ impl Transport {
         whom: ExpectedPeer,
         address: &str,
         deadline: Duration,
-    ) -> Result<Wire, ConnectError> {
+    ) -> Result<MaybeTlsStream, TransportConnectError> {
         let connect = async {
             match self {
-                Transport::Insecure => tcp(address).await.map(Wire::Plain),
-                Transport::Mutual(credentials) => credentials.connect(whom, address).await,
+                ClusterTransport::Insecure => tcp(address).await.map(MaybeTlsStream::Plain),
+                ClusterTransport::Mutual(credentials) => credentials.connect(whom, address).await,
             }
         };
-        tokio::time::timeout(deadline, connect).await.unwrap_or(Err(ConnectError::Timeout(deadline)))
+        tokio::time::timeout(deadline, connect).await.unwrap_or(Err(TransportConnectError::Timeout(deadline)))
     }
 
-    pub fn credentials(&self) -> Option<&Arc<Credentials>> {
+    pub fn credentials(&self) -> Option<&Arc<TlsCredentials>> {
         match self {
-            Transport::Insecure => None,
-            Transport::Mutual(credentials) => Some(credentials),
+            ClusterTransport::Insecure => None,
+            ClusterTransport::Mutual(credentials) => Some(credentials),
         }
     }
 }

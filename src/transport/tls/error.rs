@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use rustls::{AlertDescription, CertificateError};
 
-use super::chain::Flaw;
-use super::identity::IdentityError;
-use super::lists::ListError;
+use super::chain::CertificateFlaw;
+use super::identity::CertificateIdentityError;
+use super::lists::CrlError;
 use super::pem::PemError;
 use vipd_runtime::causes;
-use vipd_runtime::dns::Unresolved;
+use vipd_runtime::dns::DnsLookupError;
 
 /// Why the TLS files could not be loaded. If one file is rejected, none of the files is used.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum TlsLoadError {
     #[error("{key}: {} cannot be read: {source}", .path.display())]
     Unreadable { key: &'static str, path: PathBuf, source: io::Error },
     #[error("{key}: {} is over 1 MiB long", .path.display())]
@@ -31,9 +31,9 @@ pub enum LoadError {
     #[error("tls.key: {}: no key that TLS 1.3 can sign with", .path.display())]
     KeyKind { path: PathBuf },
     #[error("tls.cert: {} cannot be used: {flaw}", .path.display())]
-    Flawed { path: PathBuf, flaw: Flaw },
+    Flawed { path: PathBuf, flaw: CertificateFlaw },
     #[error("tls.cert: {} was not issued by the CA in {}: {flaw}", .path.display(), .ca.display())]
-    Unchained { path: PathBuf, ca: PathBuf, flaw: Flaw },
+    Unchained { path: PathBuf, ca: PathBuf, flaw: CertificateFlaw },
     #[error("tls.cert: {} contains the certificate of the CA \"{subject}\", which expired at {at}", .path.display())]
     ExpiredCa { path: PathBuf, subject: String, at: String },
     #[error("tls.ca: {} has a certificate that cannot be read: {source}", .path.display())]
@@ -41,7 +41,7 @@ pub enum LoadError {
     #[error("tls.key: {} is not the key of the certificate in {}", .key.display(), .cert.display())]
     Mismatch { key: PathBuf, cert: PathBuf },
     #[error("tls.cert: {}: {source}", .path.display())]
-    Nobody { path: PathBuf, source: IdentityError },
+    Nobody { path: PathBuf, source: CertificateIdentityError },
     #[error("tls.cert: {} is {found}, and this is {wanted}", .path.display())]
     Other { path: PathBuf, found: String, wanted: String },
     #[error("tls.cert: {} has been over for {} (since {at})", .path.display(), span(*.ago))]
@@ -51,59 +51,61 @@ pub enum LoadError {
     #[error("tls.cert: {} is refused by every member: {why}", .path.display())]
     Refused { path: PathBuf, why: String },
     #[error("tls.crl: {}: no revocation list that can be used: {source}", .path.display())]
-    List { path: PathBuf, source: ListError },
+    List { path: PathBuf, source: CrlError },
     #[error("TLS cannot be set up: {0}")]
     Rustls(#[from] rustls::Error),
 }
 
-impl LoadError {
+impl TlsLoadError {
     /// Returns advice on how to fix this error.
     pub fn next(&self) -> &'static str {
         match self {
-            LoadError::Unreadable { .. } => "put the PEM file there, and let the user that runs vipd read it",
-            LoadError::TooLong { .. } => "name the PEM file",
-            LoadError::Exposed { .. } => {
+            TlsLoadError::Unreadable { .. } => {
+                "put the PEM file there, and let the user that runs vipd read it"
+            }
+            TlsLoadError::TooLong { .. } => "name the PEM file",
+            TlsLoadError::Exposed { .. } => {
                 "chmod 0640 it if vipd reads it as its group, as the package does (vipd-tls), or else chmod 0600; replace the \
                  key if others could have read it"
             }
-            LoadError::Swapped { .. } => {
+            TlsLoadError::Swapped { .. } => {
                 "name the file with the private key; tls.cert and tls.key may be swapped"
             }
-            LoadError::Ca { .. } => {
+            TlsLoadError::Ca { .. } => {
                 "issue a certificate for this member: vipctl certs issue member NAME --dir PKI, where PKI is the directory \
                  that vipctl certs init made; put its ca.pem into tls.ca of every member"
             }
-            LoadError::Pem { source, .. } if !source.is_absent => {
+            TlsLoadError::Pem { source, .. } if !source.is_absent => {
                 "correct the file, and see with vipctl certs show what is read from it"
             }
-            LoadError::Pem { key: "tls.ca", .. } => "put the ca.pem there that vipctl certs init made",
-            LoadError::Pem { key: "tls.crl", .. } => {
+            TlsLoadError::Pem { key: "tls.ca", .. } => "put the ca.pem there that vipctl certs init made",
+            TlsLoadError::Pem { key: "tls.crl", .. } => {
                 "put the list there that vipctl certs revoke --dir PKI writes"
             }
-            LoadError::Pem { .. } | LoadError::KeyKind { .. } | LoadError::Mismatch { .. } => {
+            TlsLoadError::Pem { .. } | TlsLoadError::KeyKind { .. } | TlsLoadError::Mismatch { .. } => {
                 "put the key and the certificate there that were issued together: vipctl certs issue makes both"
             }
-            LoadError::Nobody { .. } | LoadError::Other { .. } => {
+            TlsLoadError::Nobody { .. } | TlsLoadError::Other { .. } => {
                 "issue the certificate for this member: vipctl certs issue member NAME; another CA has to put exactly one \
                  URI into the subject alternative names, spiffe://CLUSTER/member/NAME"
             }
-            LoadError::Flawed { flaw, .. } | LoadError::Unchained { flaw, .. } => flaw.next(),
-            LoadError::ExpiredCa { .. } => {
+            TlsLoadError::Flawed { flaw, .. } | TlsLoadError::Unchained { flaw, .. } => flaw.next(),
+            TlsLoadError::ExpiredCa { .. } => {
                 "replace that certificate by the CA's current one, or remove it from the file"
             }
-            LoadError::Root { .. } => "copy the CA's certificate again",
-            LoadError::Expired { .. } => "issue a new one: vipctl certs issue member NAME",
-            LoadError::NotOfTheCa { .. } => {
+            TlsLoadError::Root { .. } => "copy the CA's certificate again",
+            TlsLoadError::Expired { .. } => "issue a new one: vipctl certs issue member NAME",
+            TlsLoadError::NotOfTheCa { .. } => {
                 "put the certificate of the CA that issued it into tls.ca; vipctl certs show names each one's issuer"
             }
-            LoadError::Refused { .. } => {
+            TlsLoadError::Refused { .. } => {
                 "issue a new certificate for this member, for client and server authentication: vipctl certs issue member \
                  NAME --dir PKI makes one, where PKI is the CA's directory"
             }
-            LoadError::List { .. } => {
+            TlsLoadError::List { .. } => {
                 "put the list there, in PEM, that the CA has signed: vipctl certs revoke writes one"
             }
-            LoadError::Rustls(_) => "compare the three files: vipctl certs show",
+            TlsLoadError::Rustls(_) => "compare the three files: vipctl certs show",
         }
     }
 }
@@ -120,9 +122,9 @@ pub(super) fn span(d: Duration) -> String {
 
 /// Why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
+pub enum TransportConnectError {
     #[error(transparent)]
-    Dns(#[from] Unresolved),
+    Dns(#[from] DnsLookupError),
     #[error("{0}")]
     Tcp(#[source] io::Error),
     #[error("{}", in_words(.0))]
@@ -132,7 +134,7 @@ pub enum ConnectError {
 }
 
 fn in_words(error: &io::Error) -> String {
-    match refusal(error) {
+    match find_rejection(error) {
         Some(refusal) => refusal.to_string(),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "it closes the connection, as a peer without TLS does".to_owned()
@@ -143,31 +145,31 @@ fn in_words(error: &io::Error) -> String {
 
 /// A certificate was rejected during the handshake, either by us or by the peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum CertificateRejection {
     /// We refused the peer's certificate.
     #[error("the certificate of the other end is refused: {0}")]
-    Mine(String),
+    ByUs(String),
     /// The peer refused our certificate. The reason comes from its TLS alert.
     #[error("the other end refuses the certificate that it was shown: {0}")]
-    Theirs(&'static str),
+    ByPeer(&'static str),
 }
 
 /// Searches `error` and its sources for a certificate rejection.
-pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
+pub fn find_rejection(error: &(dyn std::error::Error + 'static)) -> Option<CertificateRejection> {
     causes::chain(error).find_map(of_one)
 }
 
 /// If `error` was caused by a rejected certificate, rewrites its message to include the reason. This is needed because
 /// h2 preserves only the text of an error.
 pub(super) fn explain_rejection(error: io::Error) -> io::Error {
-    match refusal(&error) {
+    match find_rejection(&error) {
         Some(refusal) => io::Error::new(error.kind(), refusal),
         None => error,
     }
 }
 
-fn of_one(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
-    if let Some(refusal) = error.downcast_ref::<Refusal>() {
+fn of_one(error: &(dyn std::error::Error + 'static)) -> Option<CertificateRejection> {
+    if let Some(refusal) = error.downcast_ref::<CertificateRejection>() {
         return Some(refusal.clone());
     }
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -175,22 +177,24 @@ fn of_one(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
         Some(inner) => match inner.downcast_ref::<rustls::Error>() {
             Some(rustls) => rustls,
             // Search the wrapped error explicitly, because `io::Error::source` skips it.
-            None => return refusal(inner),
+            None => return find_rejection(inner),
         },
         None => error.downcast_ref::<rustls::Error>()?,
     };
     match rustls {
-        rustls::Error::AlertReceived(alert) => of_alert(*alert).map(Refusal::Theirs),
+        rustls::Error::AlertReceived(alert) => of_alert(*alert).map(CertificateRejection::ByPeer),
         rustls::Error::InvalidCertificate(CertificateError::Other(why)) => {
-            Some(Refusal::Mine(match why.0.to_string().as_str() {
+            Some(CertificateRejection::ByUs(match why.0.to_string().as_str() {
                 // webpki prints only the name of the error variant, so translate the name into a readable message.
                 "CaUsedAsEndEntity" => "it is a CA certificate".to_owned(),
                 "UnsupportedCertVersion" => "it is an X.509 v1 certificate, and v3 is needed".to_owned(),
                 other => other.to_owned(),
             }))
         }
-        rustls::Error::InvalidCertificate(why) => Some(Refusal::Mine(of_certificate(why))),
-        rustls::Error::NoCertificatesPresented => Some(Refusal::Mine("none was shown".to_owned())),
+        rustls::Error::InvalidCertificate(why) => Some(CertificateRejection::ByUs(of_certificate(why))),
+        rustls::Error::NoCertificatesPresented => {
+            Some(CertificateRejection::ByUs("none was shown".to_owned()))
+        }
         _ => None,
     }
 }

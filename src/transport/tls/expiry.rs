@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Credentials;
+use super::TlsCredentials;
 use vipd_model::{Time, WallMs};
 use vipd_runtime::clock;
 
@@ -32,12 +32,12 @@ const STALE: &str = "tls.crl should have been renewed: what it names is refused 
 
 /// The time during which a certificate is valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lifetime {
+pub struct CertificateLifetime {
     pub from: WallMs,
     pub until: WallMs,
 }
 
-impl Lifetime {
+impl CertificateLifetime {
     /// Returns the length of the validity period, in seconds.
     pub fn seconds(self) -> i64 {
         seconds(self.from, self.until)
@@ -87,57 +87,60 @@ fn seconds(from: WallMs, to: WallMs) -> i64 {
 
 /// A reason to warn an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Worry {
+pub enum ExpiryWarning {
     /// The certificate is not valid yet, or the local clock is behind.
-    NotYet,
+    NotYetValid,
     /// The certificate expires soon. `days` identifies the warning threshold that it has crossed.
-    Ends {
+    ExpiresSoon {
         days: i64,
     },
-    Over,
+    Expired,
     /// The `nextUpdate` time of a revocation list has passed.
     ListOverdue,
 }
 
 /// Returns the warnings that apply to a certificate and its revocation lists at time `now`.
-pub fn worries(lifetime: Lifetime, now: WallMs, list_overdue: bool) -> Vec<Worry> {
+pub fn expiry_warnings(lifetime: CertificateLifetime, now: WallMs, list_overdue: bool) -> Vec<ExpiryWarning> {
     let of_certificate = match lifetime.warning(now) {
-        _ if now < lifetime.from => Some(Worry::NotYet),
-        Some(_) if lifetime.seconds_left(now) < 0 => Some(Worry::Over),
-        Some(days) => Some(Worry::Ends { days }),
+        _ if now < lifetime.from => Some(ExpiryWarning::NotYetValid),
+        Some(_) if lifetime.seconds_left(now) < 0 => Some(ExpiryWarning::Expired),
+        Some(days) => Some(ExpiryWarning::ExpiresSoon { days }),
         None => None,
     };
-    of_certificate.into_iter().chain(list_overdue.then_some(Worry::ListOverdue)).collect()
+    of_certificate.into_iter().chain(list_overdue.then_some(ExpiryWarning::ListOverdue)).collect()
 }
 
 /// When each warning was last logged.
 #[derive(Debug, Default)]
-pub struct Told(BTreeMap<Worry, Time>);
+pub struct LoggedExpiryWarnings(BTreeMap<ExpiryWarning, Time>);
 
-impl Told {
+impl LoggedExpiryWarnings {
     /// The warnings to log now: those that were not logged within the last day.
-    pub fn due(&mut self, worries: Vec<Worry>, now: Time) -> Vec<Worry> {
+    pub fn due(&mut self, worries: Vec<ExpiryWarning>, now: Time) -> Vec<ExpiryWarning> {
         self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
-        let new: Vec<Worry> = worries.into_iter().filter(|worry| !self.0.contains_key(worry)).collect();
+        let new: Vec<ExpiryWarning> =
+            worries.into_iter().filter(|worry| !self.0.contains_key(worry)).collect();
         self.0.extend(new.iter().map(|worry| (*worry, now)));
         new
     }
 }
 
-impl Credentials {
-    pub fn lifetime(&self) -> Lifetime {
+impl TlsCredentials {
+    pub fn lifetime(&self) -> CertificateLifetime {
         let (from, until) = self.validity();
-        Lifetime { from, until }
+        CertificateLifetime { from, until }
     }
 
-    /// Logs each [`Worry`] when it is due, until the process exits.
+    /// Logs each [`ExpiryWarning`] when it is due, until the process exits.
     pub async fn warn_as_it_ages(self: Arc<Self>) {
-        let mut told = Told::default();
+        let mut told = LoggedExpiryWarnings::default();
         loop {
-            for worry in told.due(self.worries(), clock::now()) {
+            for worry in told.due(self.expiry_warnings(), clock::now()) {
                 match worry {
-                    Worry::Over => tracing::error!("{}", self.words(worry)),
-                    Worry::NotYet | Worry::Ends { .. } | Worry::ListOverdue => {
+                    ExpiryWarning::Expired => tracing::error!("{}", self.words(worry)),
+                    ExpiryWarning::NotYetValid
+                    | ExpiryWarning::ExpiresSoon { .. }
+                    | ExpiryWarning::ListOverdue => {
                         tracing::warn!("{}", self.words(worry));
                     }
                 }
@@ -146,26 +149,26 @@ impl Credentials {
         }
     }
 
-    fn worries(&self) -> Vec<Worry> {
+    fn expiry_warnings(&self) -> Vec<ExpiryWarning> {
         let now = clock::wall();
-        worries(self.lifetime(), now, self.next_list().is_some_and(|at| now >= at))
+        expiry_warnings(self.lifetime(), now, self.next_list().is_some_and(|at| now >= at))
     }
 
     /// Returns the messages of the current warnings about the certificate and the revocation lists.
     pub fn warnings(&self) -> Vec<String> {
-        self.worries().into_iter().map(|worry| self.words(worry)).chain(self.list_doubts()).collect()
+        self.expiry_warnings().into_iter().map(|worry| self.words(worry)).chain(self.list_doubts()).collect()
     }
 
-    fn words(&self, worry: Worry) -> String {
+    fn words(&self, worry: ExpiryWarning) -> String {
         let identity = self.identity();
         match worry {
-            Worry::NotYet => format!(
+            ExpiryWarning::NotYetValid => format!(
                 "the certificate of {identity} is not valid yet, or this clock is behind: others refuse it until it is"
             ),
-            Worry::Over | Worry::Ends { .. } => {
+            ExpiryWarning::Expired | ExpiryWarning::ExpiresSoon { .. } => {
                 self.lifetime().renewal(identity.name.as_str(), clock::wall())
             }
-            Worry::ListOverdue => STALE.to_owned(),
+            ExpiryWarning::ListOverdue => STALE.to_owned(),
         }
     }
 }
@@ -183,21 +186,22 @@ mod tests {
     }
 
     /// Returns a lifetime of `whole` seconds, and the time at which `left` seconds of it remain.
-    fn lifetime_and_now(whole: i64, left: i64) -> (Lifetime, WallMs) {
+    fn lifetime_and_now(whole: i64, left: i64) -> (CertificateLifetime, WallMs) {
         let begin = 1_000_000_000;
         let wall = |s: i64| WallMs(u64::try_from(s).expect("after 1970") * MS);
-        (Lifetime { from: wall(begin), until: wall(begin + whole) }, wall(begin + whole - left))
+        (CertificateLifetime { from: wall(begin), until: wall(begin + whole) }, wall(begin + whole - left))
     }
 
-    fn worries_with(left: i64, list_overdue: bool) -> Vec<Worry> {
+    fn worries_with(left: i64, list_overdue: bool) -> Vec<ExpiryWarning> {
         let (lifetime, now) = lifetime_and_now(90 * DAY, left);
-        worries(lifetime, now, list_overdue)
+        expiry_warnings(lifetime, now, list_overdue)
     }
 
     /// Steps hour by hour from `left` days before the expiry to two days after it. Returns the hours at which each
     /// warning was logged.
-    fn warning_hours(left: i64) -> BTreeMap<Worry, Vec<i64>> {
-        let (mut told, mut all) = (Told::default(), BTreeMap::<Worry, Vec<i64>>::new());
+    fn warning_hours(left: i64) -> BTreeMap<ExpiryWarning, Vec<i64>> {
+        let (mut told, mut all) =
+            (LoggedExpiryWarnings::default(), BTreeMap::<ExpiryWarning, Vec<i64>>::new());
         for hour in 0..(left + 2) * 24 {
             for worry in told.due(worries_with(left * DAY - hour * HOUR, false), at(hour)) {
                 all.entry(worry).or_default().push(hour);
@@ -212,10 +216,10 @@ mod tests {
         let begin = |days: i64| (40 - days) * 24 + 1;
         let daily = |from: i64, times: i64| (0..times).map(|day| from + day * 24).collect::<Vec<_>>();
         let expected = [
-            (Worry::Ends { days: 30 }, daily(begin(30), 23)),
-            (Worry::Ends { days: 7 }, daily(begin(7), 6)),
-            (Worry::Ends { days: 1 }, daily(begin(1), 1)),
-            (Worry::Over, daily(begin(0), 2)),
+            (ExpiryWarning::ExpiresSoon { days: 30 }, daily(begin(30), 23)),
+            (ExpiryWarning::ExpiresSoon { days: 7 }, daily(begin(7), 6)),
+            (ExpiryWarning::ExpiresSoon { days: 1 }, daily(begin(1), 1)),
+            (ExpiryWarning::Expired, daily(begin(0), 2)),
         ];
         assert_eq!(all, expected.into());
     }
@@ -262,7 +266,7 @@ mod tests {
 
     #[test]
     fn a_jumping_clock_adds_no_warnings() {
-        let (mut told, mut count) = (Told::default(), 0);
+        let (mut told, mut count) = (LoggedExpiryWarnings::default(), 0);
         for hour in 0..48 {
             let left = if hour % 2 == 0 { 7 * DAY + 1 } else { 7 * DAY - 1 };
             count += told.due(worries_with(left, false), at(hour)).len();
@@ -272,16 +276,16 @@ mod tests {
 
     #[test]
     fn an_overdue_list_warns_separately() {
-        let mut told = Told::default();
-        assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [Worry::ListOverdue]);
+        let mut told = LoggedExpiryWarnings::default();
+        assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [ExpiryWarning::ListOverdue]);
         let both = worries_with(6 * DAY, true);
-        assert_eq!(both, [Worry::Ends { days: 7 }, Worry::ListOverdue]);
+        assert_eq!(both, [ExpiryWarning::ExpiresSoon { days: 7 }, ExpiryWarning::ListOverdue]);
         assert_eq!(
             told.due(both, at(2)),
-            [Worry::Ends { days: 7 }],
+            [ExpiryWarning::ExpiresSoon { days: 7 }],
             "the list's warning was logged an hour ago"
         );
-        assert_eq!(worries_with(90 * DAY + 5, false), [Worry::NotYet]);
+        assert_eq!(worries_with(90 * DAY + 5, false), [ExpiryWarning::NotYetValid]);
         assert_eq!(worries_with(40 * DAY, false), []);
     }
 }

@@ -14,7 +14,7 @@ use vipd_model::Name;
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::IntoStaticStr, strum::EnumString,
 )]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Role {
+pub enum AccessRole {
     /// Speaks Raft with the other members, on the peer port.
     Member,
     /// May use every command, on the operators' port.
@@ -26,31 +26,31 @@ pub enum Role {
 /// The two ports that accept TLS connections. Each role is allowed on only one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum Port {
+pub enum ListenerPortKind {
     Peer,
     #[strum(serialize = "operators'")]
     Operators,
 }
 
-impl Port {
+impl ListenerPortKind {
     /// Whether a handshake on this port accepts certificates with this role.
-    pub fn takes(self, role: Role) -> bool {
+    pub fn takes(self, role: AccessRole) -> bool {
         match role {
-            Role::Member => self == Port::Peer,
-            Role::Operator | Role::Viewer => self == Port::Operators,
+            AccessRole::Member => self == ListenerPortKind::Peer,
+            AccessRole::Operator | AccessRole::Viewer => self == ListenerPortKind::Operators,
         }
     }
 }
 
 /// The cluster, role and name of a certificate's holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Identity {
+pub struct CertificateIdentity {
     pub cluster: Name,
-    pub role: Role,
+    pub role: AccessRole,
     pub name: Name,
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for CertificateIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "spiffe://{}/{}/{}", self.cluster, self.role.into_str(), self.name)
     }
@@ -58,7 +58,7 @@ impl fmt::Display for Identity {
 
 /// Why a certificate has no identity.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum CertificateIdentityError {
     #[error("the certificate cannot be read")]
     Garbled,
     #[error("the certificate has {0} URIs as alternative names, not one")]
@@ -67,34 +67,35 @@ pub enum IdentityError {
     NotAnIdentity(String),
 }
 
-impl FromStr for Identity {
-    type Err = IdentityError;
+impl FromStr for CertificateIdentity {
+    type Err = CertificateIdentityError;
 
-    fn from_str(text: &str) -> Result<Self, IdentityError> {
+    fn from_str(text: &str) -> Result<Self, CertificateIdentityError> {
         let parse = || {
             let mut parts = text.strip_prefix("spiffe://")?.split('/');
             let cluster = parts.next()?.parse().ok()?;
             let role = parts.next()?;
             let role = role.parse().ok()?;
             let name = parts.next()?.parse().ok()?;
-            parts.next().is_none().then_some(Identity { cluster, role, name })
+            parts.next().is_none().then_some(CertificateIdentity { cluster, role, name })
         };
-        parse().ok_or_else(|| IdentityError::NotAnIdentity(text.chars().take(200).collect()))
+        parse().ok_or_else(|| CertificateIdentityError::NotAnIdentity(text.chars().take(200).collect()))
     }
 }
 
-impl Identity {
+impl CertificateIdentity {
     /// Reads the identity from a DER-encoded certificate. Like an X.509-SVID, the certificate must have exactly one URI
     /// (SPIFFE, X509-SVID section 2). With several URIs, different verifiers could disagree about the identity.
-    pub fn of_certificate(der: &[u8]) -> Result<Self, IdentityError> {
-        let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::Garbled)?;
+    pub fn of_certificate(der: &[u8]) -> Result<Self, CertificateIdentityError> {
+        let (rest, certificate) =
+            X509Certificate::from_der(der).map_err(|_| CertificateIdentityError::Garbled)?;
         if !rest.is_empty() {
-            return Err(IdentityError::Garbled);
+            return Err(CertificateIdentityError::Garbled);
         }
-        let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Garbled)?;
+        let names = certificate.subject_alternative_name().map_err(|_| CertificateIdentityError::Garbled)?;
         let names = names.map_or_default(|names| names.value.general_names.as_slice());
         if names.iter().any(|name| matches!(name, GeneralName::Invalid(..))) {
-            return Err(IdentityError::Garbled);
+            return Err(CertificateIdentityError::Garbled);
         }
         let uris = names.iter().filter_map(|name| match name {
             GeneralName::URI(uri) => Some(*uri),
@@ -102,38 +103,39 @@ impl Identity {
         });
         match uris.collect::<Vec<_>>()[..] {
             [uri] => uri.parse(),
-            ref uris => Err(IdentityError::NotOne(uris.len())),
+            ref uris => Err(CertificateIdentityError::NotOne(uris.len())),
         }
     }
 }
 
 /// The identity of the peer on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Principal {
+pub enum CallerPrincipal {
     /// A peer authenticated by a certificate from the trusted CA.
-    Proven(Identity),
+    Proven(CertificateIdentity),
     /// A local process on the unix socket, identified by the peer credentials that the kernel reports.
-    Local { role: Role, uid: u32 },
+    Local { role: AccessRole, uid: u32 },
     /// An unauthenticated peer. This occurs only with `tls.insecure`.
     Unproven,
 }
 
-impl Principal {
+impl CallerPrincipal {
     /// Returns the peer's role, or `None` if the peer is unauthenticated.
-    pub fn role(&self) -> Option<Role> {
+    pub fn role(&self) -> Option<AccessRole> {
         match self {
-            Principal::Proven(Identity { role, .. }) | Principal::Local { role, .. } => Some(*role),
-            Principal::Unproven => None,
+            CallerPrincipal::Proven(CertificateIdentity { role, .. })
+            | CallerPrincipal::Local { role, .. } => Some(*role),
+            CallerPrincipal::Unproven => None,
         }
     }
 }
 
-impl fmt::Display for Principal {
+impl fmt::Display for CallerPrincipal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Principal::Proven(identity) => identity.fmt(f),
-            Principal::Local { role, uid } => write!(f, "uid {uid} ({})", role.into_str()),
-            Principal::Unproven => f.write_str("somebody (tls.insecure)"),
+            CallerPrincipal::Proven(identity) => identity.fmt(f),
+            CallerPrincipal::Local { role, uid } => write!(f, "uid {uid} ({})", role.into_str()),
+            CallerPrincipal::Unproven => f.write_str("somebody (tls.insecure)"),
         }
     }
 }

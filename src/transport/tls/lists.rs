@@ -22,7 +22,7 @@ use vipd_model::{WallMs, truncate};
 
 /// Why a list is not used.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
-pub enum ListError {
+pub enum CrlError {
     #[error("it is over 1 MiB long")]
     TooLong,
     #[error("it is damaged")]
@@ -37,10 +37,10 @@ pub enum ListError {
 
 /// One revocation list. Its signature has not necessarily been verified.
 #[derive(Debug)]
-pub(super) struct List {
+pub(super) struct ParsedCrl {
     pub(super) der: CertificateRevocationListDer<'static>,
     pub(super) fingerprint: String,
-    pub(super) version: ListVersion,
+    pub(super) version: CrlVersion,
     this_update: WallMs,
     pub(super) next_update: Option<WallMs>,
     /// The issuer's name, for messages.
@@ -60,7 +60,7 @@ pub(super) struct List {
 
 /// Of two lists with the same id, the one with the higher number is newer.
 #[derive(Debug)]
-pub(super) struct ListVersion {
+pub(super) struct CrlVersion {
     /// A fingerprint of the CA's name, and of the part of its certificates that the list covers.
     pub(super) id: String,
     /// The CRL number, in decimal.
@@ -69,12 +69,12 @@ pub(super) struct ListVersion {
     issued: String,
 }
 
-impl List {
-    pub(super) fn parse(der: CertificateRevocationListDer<'static>) -> Result<Self, ListError> {
+impl ParsedCrl {
+    pub(super) fn parse(der: CertificateRevocationListDer<'static>) -> Result<Self, CrlError> {
         if der.len() as u64 > FILE_MAX {
-            return Err(ListError::TooLong);
+            return Err(CrlError::TooLong);
         }
-        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| ListError::Garbled)?;
+        let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| CrlError::Garbled)?;
         // webpki refuses the kinds of lists whose entries mean something else, such as delta lists.
         let entries = BorrowedCertRevocationList::from_der(&der)?;
         let serials = entries.into_iter().map(|entry| entry.map(|entry| entry.serial_number));
@@ -90,7 +90,9 @@ impl List {
             issuer: truncate(&list.issuer().to_string()),
             issuer_name: CertRevocationList::from(entries).issuer().to_vec(),
             key_id: authority_key_id(&list),
-            has_supported_algorithm: Signed::split(&der).ok_or(ListError::Garbled)?.has_supported_algorithm(),
+            has_supported_algorithm: SignedCrlParts::split(&der)
+                .ok_or(CrlError::Garbled)?
+                .has_supported_algorithm(),
             serials,
             verified_by: OnceLock::new(),
             der,
@@ -128,7 +130,8 @@ impl List {
             return true;
         }
         let Ok((_, parsed_key)) = SubjectPublicKeyInfo::from_der(key) else { return false };
-        let is_verified = Signed::split(&self.der).is_some_and(|signed| signed.is_verified_by(&parsed_key));
+        let is_verified =
+            SignedCrlParts::split(&self.der).is_some_and(|signed| signed.is_verified_by(&parsed_key));
         if is_verified {
             self.verified_by.get_or_init(|| key.to_vec());
         }
@@ -136,22 +139,22 @@ impl List {
     }
 
     /// Returns whether the list names the key of `ca` as its signer, or `None` if one of the two lacks a key identifier.
-    pub(super) fn names_key_of(&self, ca: &Ca) -> Option<bool> {
+    pub(super) fn names_key_of(&self, ca: &CrlIssuerCa) -> Option<bool> {
         Some(self.key_id.as_ref()? == ca.key_id.as_ref()?)
     }
 
     /// Returns those of `cas` that have the name of the list's issuer.
-    fn namesakes<'a>(&self, cas: &'a [Ca]) -> impl Iterator<Item = &'a Ca> {
+    fn namesakes<'a>(&self, cas: &'a [CrlIssuerCa]) -> impl Iterator<Item = &'a CrlIssuerCa> {
         cas.iter().filter(|ca| ca.name == self.issuer_name)
     }
 
     /// Finds out which of `cas` has signed the list.
-    pub(super) fn signer(&self, cas: &[Ca]) -> Signer {
+    pub(super) fn signer(&self, cas: &[CrlIssuerCa]) -> CrlSigner {
         let id = |key: &[u8]| fingerprint([&self.issuer_name[..], key]);
         if let Some(ca) = self.namesakes(cas).find(|ca| self.is_signed_by(&ca.key)) {
-            return Signer::Verified(id(&ca.key));
+            return CrlSigner::Verified(id(&ca.key));
         }
-        Signer::Unverified(match &self.key_id {
+        CrlSigner::Unverified(match &self.key_id {
             Some(key_id) => id(key_id),
             // Only the signature tells whom the list applies to, and nothing shows that another list has the same signer.
             None if self.has_supported_algorithm => self.fingerprint.clone(),
@@ -161,14 +164,14 @@ impl List {
     }
 
     /// Returns true if the list names the key of one of `cas`, and that key has certainly not signed it.
-    pub(super) fn has_false_signature(&self, cas: &[Ca]) -> bool {
+    pub(super) fn has_false_signature(&self, cas: &[CrlIssuerCa]) -> bool {
         self.has_supported_algorithm
             && self.namesakes(cas).any(|ca| self.names_key_of(ca) == Some(true))
             && !self.signer(cas).is_verified()
     }
 
     /// Returns a warning about a list in `tls.crl` that none of `cas` verifies, unless it is plainly another CA's.
-    pub(super) fn doubt(&self, cas: &[Ca]) -> Option<String> {
+    pub(super) fn doubt(&self, cas: &[CrlIssuerCa]) -> Option<String> {
         if self.signer(cas).is_verified() {
             return None;
         }
@@ -205,7 +208,7 @@ fn place_in(der: &[u8], part: &[u8]) -> Range<u32> {
 }
 
 /// The three parts of a list (RFC 5280, section 5.1). Finding them takes no parsing of the entries.
-struct Signed<'a> {
+struct SignedCrlParts<'a> {
     content: &'a [u8],
     algorithm: AlgorithmIdentifier<'a>,
     /// The algorithm as webpki compares it.
@@ -213,7 +216,7 @@ struct Signed<'a> {
     signature: BitString<'a>,
 }
 
-impl<'a> Signed<'a> {
+impl<'a> SignedCrlParts<'a> {
     fn split(der: &'a [u8]) -> Option<Self> {
         let parts = Any::from_der(der).ok()?.1.data;
         let (after_content, _) = Any::from_der(parts).ok()?;
@@ -236,10 +239,10 @@ impl<'a> Signed<'a> {
     }
 }
 
-fn version(list: &CertificateRevocationList<'_>) -> ListVersion {
+fn version(list: &CertificateRevocationList<'_>) -> CrlVersion {
     // A CA may divide its certificates among several lists, which then name different distribution points.
     let part = list.tbs_cert_list.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
-    ListVersion {
+    CrlVersion {
         id: fingerprint([list.issuer().as_raw(), part.map_or(&[], |extension| extension.value)]),
         number: list.crl_number().map_or_default(ToString::to_string),
         issued: wall(list.last_update().timestamp()).rfc3339(),
@@ -257,13 +260,13 @@ fn authority_key_id(list: &CertificateRevocationList<'_>) -> Option<Vec<u8>> {
 
 /// Identifies the name and the key of the CA that has signed a list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Signer {
+pub(super) enum CrlSigner {
     Verified(String),
     /// The member lacks that CA's certificate, which a client may show in its chain, or cannot check the signature.
     Unverified(String),
 }
 
-impl Signer {
+impl CrlSigner {
     pub(super) fn is_verified(&self) -> bool {
         matches!(self, Self::Verified(_))
     }
@@ -271,7 +274,7 @@ impl Signer {
 
 /// A CA that may have signed a list.
 #[derive(Clone, Debug)]
-pub(super) struct Ca {
+pub(super) struct CrlIssuerCa {
     /// As webpki compares it.
     name: Vec<u8>,
     /// A SubjectPublicKeyInfo in DER.
@@ -279,7 +282,7 @@ pub(super) struct Ca {
     key_id: Option<Vec<u8>>,
 }
 
-impl Ca {
+impl CrlIssuerCa {
     pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let key_id = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {

@@ -13,15 +13,15 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
-use super::chain::{Flaw, flaw, own_key_flaw, parse_all};
-use super::error::{LoadError, Refusal, refusal};
-use super::expiry::Lifetime;
-use super::identity::{Identity, IdentityError};
-use super::lists::{Ca, List, ListError, fingerprint_of_cas};
-use super::pem::{self, Wanted};
-use super::revocations::Revocations;
-use super::verify::{Issued, provider};
-use vipd_config::{Tls, key_exposure};
+use super::chain::{CertificateFlaw, flaw, own_key_flaw, parse_all};
+use super::error::{CertificateRejection, TlsLoadError, find_rejection};
+use super::expiry::CertificateLifetime;
+use super::identity::{CertificateIdentity, CertificateIdentityError};
+use super::lists::{CrlError, CrlIssuerCa, ParsedCrl, fingerprint_of_cas};
+use super::pem::{self, PemObjectKind};
+use super::revocations::CrlStore;
+use super::verify::{CertificateChainVerifier, provider};
+use vipd_config::{TlsConfig, key_exposure};
 use vipd_model::WallMs;
 
 /// The maximum size of a TLS file. A chain of ten certificates takes 20 KiB.
@@ -29,7 +29,7 @@ pub(super) const FILE_MAX: u64 = 1 << 20;
 
 /// The paths of the TLS files: the CA certificates, our own certificate and key, and the revocation lists.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct TlsFilePaths {
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -38,11 +38,11 @@ pub struct Files {
 
 /// The version of each TLS file. A missing file is `None`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Version(Vec<Option<vipd_config::file::Version>>);
+pub(super) struct TlsFileVersions(Vec<Option<vipd_config::file::FileVersion>>);
 
-impl Files {
+impl TlsFilePaths {
     /// Returns the configured paths, or `None` if TLS is disabled (`tls.insecure`).
-    pub fn of(tls: &Tls) -> Option<Self> {
+    pub fn of(tls: &TlsConfig) -> Option<Self> {
         Some(Self {
             ca: tls.ca.clone()?,
             cert: tls.cert.clone()?,
@@ -52,8 +52,8 @@ impl Files {
     }
 
     /// A value that changes when one of the files is written or replaced.
-    pub(super) fn version(&self) -> Version {
-        Version(self.paths().map(vipd_config::file::Version::of).collect())
+    pub(super) fn version(&self) -> TlsFileVersions {
+        TlsFileVersions(self.paths().map(vipd_config::file::FileVersion::of).collect())
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
@@ -63,38 +63,39 @@ impl Files {
 
 /// A certificate, with its matching private key and the CA that issued it.
 #[derive(Clone, Debug)]
-pub struct Material {
-    pub identity: Identity,
+pub struct TlsMaterial {
+    pub identity: CertificateIdentity,
     pub(super) serial: String,
     /// All certificates of the chain are valid from this time until `until`.
     pub from: WallMs,
     pub until: WallMs,
     /// The lifetime of the CA in `tls.ca` that has issued the chain.
-    pub ca: Option<Lifetime>,
+    pub ca: Option<CertificateLifetime>,
     /// Identifies the CAs in `tls.ca`.
     pub(super) trusted_cas: String,
-    pub(super) issued: Issued,
+    pub(super) chain_verifier: CertificateChainVerifier,
     pub(super) key: Arc<CertifiedKey>,
 }
 
-impl Material {
+impl TlsMaterial {
     /// Reads the files. A certificate that is not valid yet is accepted, because a clock may be behind. An expired one
     /// is refused.
-    pub fn read(files: &Files, now: WallMs) -> Result<Self, LoadError> {
+    pub fn read(files: &TlsFilePaths, now: WallMs) -> Result<Self, TlsLoadError> {
         let cas = certificates("tls.ca", &files.ca)?;
-        let roots = trust(&cas).map_err(|source| LoadError::Root { path: files.ca.clone(), source })?;
+        let roots = trust(&cas).map_err(|source| TlsLoadError::Root { path: files.ca.clone(), source })?;
         let mut chain = certificates("tls.cert", &files.cert)?;
         let key = signing_key(files, &chain)?;
         put_own_first(&mut chain, &key);
-        let nobody = |source| LoadError::Nobody { path: files.cert.clone(), source };
-        let leaf = chain.first().ok_or_else(|| nobody(IdentityError::Garbled))?;
+        let nobody = |source| TlsLoadError::Nobody { path: files.cert.clone(), source };
+        let leaf = chain.first().ok_or_else(|| nobody(CertificateIdentityError::Garbled))?;
         // Refuse a CA certificate here, because TLS never accepts one from a peer. Users can easily configure one by
         // mistake, because `openssl req -x509` creates a self-signed CA certificate.
         if is_ca(leaf) {
-            return Err(LoadError::Ca { path: files.cert.clone() });
+            return Err(TlsLoadError::Ca { path: files.cert.clone() });
         }
-        let identity = Identity::of_certificate(leaf).map_err(nobody)?;
-        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| nobody(IdentityError::Garbled))?;
+        let identity = CertificateIdentity::of_certificate(leaf).map_err(nobody)?;
+        let (_, parsed) =
+            X509Certificate::from_der(leaf).map_err(|_| nobody(CertificateIdentityError::Garbled))?;
         let serial = parsed.raw_serial_as_string();
         let (from, until) = validity(&chain).map_err(nobody)?;
         if now >= until {
@@ -104,17 +105,18 @@ impl Material {
         match key.keys_match() {
             Ok(()) => {}
             Err(rustls::Error::InconsistentKeys(_)) => {
-                return Err(LoadError::Mismatch { key: files.key.clone(), cert: files.cert.clone() });
+                return Err(TlsLoadError::Mismatch { key: files.key.clone(), cert: files.cert.clone() });
             }
             Err(error) => return Err(error.into()),
         }
         let intermediates = key.cert.iter().filter(|der| is_ca(der));
-        let signers: Vec<Ca> = cas.iter().chain(intermediates).filter_map(Ca::parse).collect();
+        let signers: Vec<CrlIssuerCa> =
+            cas.iter().chain(intermediates).filter_map(CrlIssuerCa::parse).collect();
         let lists = match &files.crl {
             Some(path) => read_lists(path, &signers)?,
             None => Vec::new(),
         };
-        let issued = Issued::new(Arc::new(roots), Revocations::new(signers, lists))?;
+        let issued = CertificateChainVerifier::new(Arc::new(roots), CrlStore::new(signers, lists))?;
         issued
             .check(identity.role, &key.cert, now.max(from))
             .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
@@ -126,48 +128,52 @@ impl Material {
             serial,
             from,
             until,
-            issued,
+            chain_verifier: issued,
         })
     }
 
-    pub(super) fn revocations(&self) -> &Revocations {
-        &self.issued.revocations
+    pub(super) fn revocations(&self) -> &CrlStore {
+        &self.chain_verifier.revocations
     }
 
     /// Adds lists that do not come from `tls.crl`. Returns true if one of them was news. They may revoke the own certificate.
-    pub(super) fn add_lists(&mut self, lists: impl IntoIterator<Item = Arc<List>>) -> bool {
-        Arc::make_mut(&mut self.issued.revocations).add(lists)
+    pub(super) fn add_lists(&mut self, lists: impl IntoIterator<Item = Arc<ParsedCrl>>) -> bool {
+        Arc::make_mut(&mut self.chain_verifier.revocations).add(lists)
     }
 
     pub(super) fn prune_lists(&mut self) {
-        Arc::make_mut(&mut self.issued.revocations).prune();
+        Arc::make_mut(&mut self.chain_verifier.revocations).prune();
     }
 
     /// Fails if the own certificate is revoked, because every other member would refuse it.
-    pub(super) fn refuse_own_revocation(&self, files: &Files) -> Result<(), LoadError> {
-        self.issued.verify(&self.key.cert, self.until).map_err(|error| unfit(files, &error, None))
+    pub(super) fn refuse_own_revocation(&self, files: &TlsFilePaths) -> Result<(), TlsLoadError> {
+        self.chain_verifier.verify(&self.key.cert, self.until).map_err(|error| unfit(files, &error, None))
     }
 }
 
-fn open(key: &'static str, path: &Path) -> Result<File, LoadError> {
-    File::open(path).map_err(|source| LoadError::Unreadable { key, path: path.to_owned(), source })
+fn open(key: &'static str, path: &Path) -> Result<File, TlsLoadError> {
+    File::open(path).map_err(|source| TlsLoadError::Unreadable { key, path: path.to_owned(), source })
 }
 
-fn read(key: &'static str, path: &Path, file: File) -> Result<Vec<u8>, LoadError> {
+fn read(key: &'static str, path: &Path, file: File) -> Result<Vec<u8>, TlsLoadError> {
     vipd_config::file::read_at_most(file, FILE_MAX).map_err(|source| match source.kind() {
-        std::io::ErrorKind::FileTooLarge => LoadError::TooLong { key, path: path.to_owned() },
-        _ => LoadError::Unreadable { key, path: path.to_owned(), source },
+        std::io::ErrorKind::FileTooLarge => TlsLoadError::TooLong { key, path: path.to_owned() },
+        _ => TlsLoadError::Unreadable { key, path: path.to_owned(), source },
     })
 }
 
 /// Reads all objects of the `wanted` kind from a PEM file. Fails if there are none.
-fn objects<T: PemObject>(key: &'static str, path: &Path, wanted: Wanted) -> Result<Vec<T>, LoadError> {
+fn objects<T: PemObject>(
+    key: &'static str,
+    path: &Path,
+    wanted: PemObjectKind,
+) -> Result<Vec<T>, TlsLoadError> {
     let bytes = read(key, path, open(key, path)?)?;
-    pem::read(&bytes, wanted).map_err(|source| LoadError::Pem { key, path: path.to_owned(), source })
+    pem::read(&bytes, wanted).map_err(|source| TlsLoadError::Pem { key, path: path.to_owned(), source })
 }
 
-fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
-    objects(key, path, Wanted::Certificate)
+fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsLoadError> {
+    objects(key, path, PemObjectKind::Certificate)
 }
 
 fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
@@ -179,12 +185,13 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
 }
 
 /// Reads the revocation lists in `tls.crl`. A list need not come from one of `cas`, because an operator's chain may have its CA.
-fn read_lists(path: &Path, cas: &[Ca]) -> Result<Vec<Arc<List>>, LoadError> {
+fn read_lists(path: &Path, cas: &[CrlIssuerCa]) -> Result<Vec<Arc<ParsedCrl>>, TlsLoadError> {
     let mut lists = Vec::new();
-    for der in objects::<CertificateRevocationListDer<'static>>("tls.crl", path, Wanted::List)? {
-        let list = List::parse(der).map_err(|source| LoadError::List { path: path.to_owned(), source })?;
+    for der in objects::<CertificateRevocationListDer<'static>>("tls.crl", path, PemObjectKind::List)? {
+        let list =
+            ParsedCrl::parse(der).map_err(|source| TlsLoadError::List { path: path.to_owned(), source })?;
         if list.has_false_signature(cas) {
-            return Err(LoadError::List { path: path.to_owned(), source: ListError::FalseSignature });
+            return Err(TlsLoadError::List { path: path.to_owned(), source: CrlError::FalseSignature });
         }
         lists.push(Arc::new(list));
     }
@@ -192,56 +199,59 @@ fn read_lists(path: &Path, cas: &[Ca]) -> Result<Vec<Arc<List>>, LoadError> {
 }
 
 /// Builds the error that explains why every member would reject this certificate.
-fn unfit(files: &Files, error: &rustls::Error, flaw: Option<Flaw>) -> LoadError {
+fn unfit(files: &TlsFilePaths, error: &rustls::Error, flaw: Option<CertificateFlaw>) -> TlsLoadError {
     use rustls::CertificateError::{BadSignature, UnknownIssuer};
     let path = files.cert.clone();
     match flaw {
-        Some(flaw @ Flaw::NoIssuer { .. }) => {
-            return LoadError::Unchained { path, ca: files.ca.clone(), flaw };
+        Some(flaw @ CertificateFlaw::NoIssuer { .. }) => {
+            return TlsLoadError::Unchained { path, ca: files.ca.clone(), flaw };
         }
-        Some(flaw) => return LoadError::Flawed { path, flaw },
+        Some(flaw) => return TlsLoadError::Flawed { path, flaw },
         None => {}
     }
-    let why = match refusal(error) {
-        Some(Refusal::Mine(why)) => why,
-        Some(Refusal::Theirs(why)) => why.to_owned(),
+    let why = match find_rejection(error) {
+        Some(CertificateRejection::ByUs(why)) => why,
+        Some(CertificateRejection::ByPeer(why)) => why.to_owned(),
         None => error.to_string(),
     };
     match error {
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            LoadError::NotOfTheCa { path, ca: files.ca.clone(), why }
+            TlsLoadError::NotOfTheCa { path, ca: files.ca.clone(), why }
         }
-        _ => LoadError::Refused { path, why },
+        _ => TlsLoadError::Refused { path, why },
     }
 }
 
 /// Reads the private key. Checks the permissions on the open file handle instead of the path, because the file could be
 /// replaced between the check and the read.
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsLoadError> {
     let file = open("tls.key", path)?;
     let meta = file.metadata();
     let meta =
-        meta.map_err(|source| LoadError::Unreadable { key: "tls.key", path: path.to_owned(), source })?;
+        meta.map_err(|source| TlsLoadError::Unreadable { key: "tls.key", path: path.to_owned(), source })?;
     let bytes = read("tls.key", path, file)?;
-    let unread = |source| LoadError::Pem { key: "tls.key", path: path.to_owned(), source };
+    let unread = |source| TlsLoadError::Pem { key: "tls.key", path: path.to_owned(), source };
     let key = pem::private_key(&bytes);
     let has_key = !key.as_ref().is_err_and(|error| error.is_absent);
     if !has_key && pem::certificates(&bytes).is_ok() {
-        return Err(LoadError::Swapped { path: path.to_owned() });
+        return Err(TlsLoadError::Swapped { path: path.to_owned() });
     }
     let mode = meta.permissions().mode() & 0o7777;
     if has_key && let Some(who) = key_exposure(mode) {
-        return Err(LoadError::Exposed { path: path.to_owned(), mode, who });
+        return Err(TlsLoadError::Exposed { path: path.to_owned(), mode, who });
     }
     key.map_err(unread)
 }
 
 /// Loads the private key. If `ring` does not support the key, the error includes the key type, which is taken from the
 /// certificate.
-fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn SigningKey>, LoadError> {
+fn signing_key(
+    files: &TlsFilePaths,
+    chain: &[CertificateDer<'_>],
+) -> Result<Arc<dyn SigningKey>, TlsLoadError> {
     provider().key_provider.load_private_key(read_key(&files.key)?).map_err(|_| match own_key_flaw(chain) {
-        Some(flaw) => LoadError::Flawed { path: files.cert.clone(), flaw },
-        None => LoadError::KeyKind { path: files.key.clone() },
+        Some(flaw) => TlsLoadError::Flawed { path: files.cert.clone(), flaw },
+        None => TlsLoadError::KeyKind { path: files.key.clone() },
     })
 }
 
@@ -262,20 +272,21 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
 
 /// Builds the error for an expired `chain`, whose validity ended at `until`. An expired CA certificate gets a separate
 /// error, because renewing the member's certificate would not help.
-fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> LoadError {
+fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> TlsLoadError {
     let (path, at) = (path.to_owned(), until.rfc3339());
     let mut parsed = parse_all(chain).into_iter();
     match parsed.find(|certificate| wall(certificate.validity().not_after.timestamp()) == until) {
-        Some(ca) if ca.is_ca() => LoadError::ExpiredCa { path, subject: ca.subject().to_string(), at },
-        _ => LoadError::Expired { path, at, ago: Duration::from_millis(now.0 - until.0) },
+        Some(ca) if ca.is_ca() => TlsLoadError::ExpiredCa { path, subject: ca.subject().to_string(), at },
+        _ => TlsLoadError::Expired { path, at, ago: Duration::from_millis(now.0 - until.0) },
     }
 }
 
-pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityError> {
+pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), CertificateIdentityError> {
     let mut from = WallMs(0);
     let mut until = WallMs(u64::MAX);
     for der in chain {
-        let (_, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::Garbled)?;
+        let (_, certificate) =
+            X509Certificate::from_der(der).map_err(|_| CertificateIdentityError::Garbled)?;
         from = from.max(wall(certificate.validity().not_before.timestamp()));
         until = until.min(wall(certificate.validity().not_after.timestamp()));
     }
@@ -284,14 +295,14 @@ pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs),
 
 /// Returns the lifetime of the CA that issued `chain`. If `cas` holds both the old and the renewed certificate of that
 /// CA, uses the one that expires later.
-fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
+fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<CertificateLifetime> {
     let chain = parse_all(chain);
     let is_issuer = |der: &&CertificateDer<'_>| {
         X509Certificate::from_der(der)
             .is_ok_and(|(_, ca)| chain.iter().any(|issued| issued.issuer().as_raw() == ca.subject().as_raw()))
     };
     let lifetimes = cas.iter().filter(is_issuer).filter_map(|ca| validity(std::slice::from_ref(ca)).ok());
-    lifetimes.map(|(from, until)| Lifetime { from, until }).max_by_key(|lifetime| lifetime.until)
+    lifetimes.map(|(from, until)| CertificateLifetime { from, until }).max_by_key(|lifetime| lifetime.until)
 }
 
 pub(super) fn wall(unix_s: i64) -> WallMs {

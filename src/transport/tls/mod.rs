@@ -27,19 +27,22 @@ mod shown;
 mod verify;
 mod wire;
 
-pub use chain::Flaw;
-pub use credentials::{Credentials, Offer, Taken, Transport, kept_lists};
-pub use error::{ConnectError, LoadError, Refusal, refusal};
-pub use expiry::{Lifetime, Told, Worry, worries};
-pub use identity::{Identity, IdentityError, Port, Principal, Role};
-pub use lists::ListError;
-pub use material::{Files, Material};
+pub use chain::CertificateFlaw;
+pub use credentials::{ClusterTransport, CrlFetchOutcome, PeerCrlOffer, TlsCredentials, kept_lists};
+pub use error::{CertificateRejection, TlsLoadError, TransportConnectError, find_rejection};
+pub use expiry::{CertificateLifetime, ExpiryWarning, LoggedExpiryWarnings, expiry_warnings};
+pub use identity::{
+    AccessRole, CallerPrincipal, CertificateIdentity, CertificateIdentityError, ListenerPortKind,
+};
+pub use lists::CrlError;
+pub use material::{TlsFilePaths, TlsMaterial};
 pub use pem::{PemError, certificates, private_key};
-pub use public::{PublicClient, public_client};
+pub use public::{PublicTlsConfig, public_tls_config};
 pub use revocations::{KEPT_MAX_MIB, KEPT_WARNING_MIB};
-pub use sessions::Session;
+pub use sessions::TlsSession;
 pub use shown::{
-    Described, DescribedList, Revoked, ShowError, describe, describe_lists, next_update, revoked,
+    CertificateDetails, CertificateParseError, CrlDetails, CrlEntry, describe, describe_lists, next_update,
+    revoked,
 };
 pub use verify::ExpectedPeer;
-pub use wire::Wire;
+pub use wire::MaybeTlsStream;

@@ -10,13 +10,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
     if *.is_absent { "no" } else { "a damaged" }
 )]
 pub struct PemError {
-    wanted: Wanted,
+    wanted: PemObjectKind,
     pub(super) is_absent: bool,
 }
 
 /// The kind of object that a caller looks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display)]
-pub(super) enum Wanted {
+pub(super) enum PemObjectKind {
     #[strum(to_string = "certificate")]
     Certificate,
     #[strum(to_string = "revocation list")]
@@ -26,7 +26,7 @@ pub(super) enum Wanted {
 }
 
 /// Parses all objects of the `wanted` kind in a file. Fails if there are none.
-pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>, PemError> {
+pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: PemObjectKind) -> Result<Vec<T>, PemError> {
     let damaged = PemError { wanted, is_absent: false };
     // The parser would take everything before a blank line for headers.
     let text = vipd_config::file::decode(bytes);
@@ -42,7 +42,9 @@ pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>,
         let kind = match block.tag() {
             "X509 CERTIFICATE" => Ok(SectionKind::Certificate),
             // These hold certificates too, which would be lost in silence.
-            "TRUSTED CERTIFICATE" | "PKCS7" | "CMS" if wanted == Wanted::Certificate => return Err(damaged),
+            "TRUSTED CERTIFICATE" | "PKCS7" | "CMS" if wanted == PemObjectKind::Certificate => {
+                return Err(damaged);
+            }
             tag => SectionKind::try_from(tag.as_bytes()),
         };
         found.extend(kind.ok().and_then(|kind| T::from_pem(kind, block.into_contents())));
@@ -51,12 +53,12 @@ pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>,
 }
 
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    read(bytes, Wanted::Certificate)
+    read(bytes, PemObjectKind::Certificate)
 }
 
 /// Returns the first private key in a file.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
-    Ok(read(bytes, Wanted::Key)?.swap_remove(0))
+    Ok(read(bytes, PemObjectKind::Key)?.swap_remove(0))
 }
 
 #[cfg(test)]

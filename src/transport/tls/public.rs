@@ -7,12 +7,12 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::verify::provider;
 
-pub type PublicClient = Arc<ClientConfig>;
+pub type PublicTlsConfig = Arc<ClientConfig>;
 
 /// Returns the settings for connections to EC2: TLS 1.2 or 1.3, and the host's CA certificates. `SSL_CERT_FILE` and
 /// `SSL_CERT_DIR` override the location of those certificates. They are loaded once, on the first call.
-pub fn public_client() -> PublicClient {
-    static CONFIG: LazyLock<PublicClient> = LazyLock::new(|| {
+pub fn public_tls_config() -> PublicTlsConfig {
+    static CONFIG: LazyLock<PublicTlsConfig> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
         // Ignore load errors. The SDK loads the same certificate files for STS, and already logs any that it cannot
         // read.

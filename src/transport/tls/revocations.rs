@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateRevocationListDer;
 use webpki::Cert;
 
-use super::lists::{Ca, List, ListError, Signer, fingerprint};
+use super::lists::{CrlError, CrlIssuerCa, CrlSigner, ParsedCrl, fingerprint};
 use vipd_model::WallMs;
 
 /// The size of the lists up to which vipd is known to work. Only a trusted CA or the operator can add a list, so vipd keeps
@@ -22,29 +22,29 @@ pub const KEPT_MAX_MIB: usize = 64;
 pub const KEPT_WARNING_MIB: usize = KEPT_MAX_MIB / 2;
 
 #[derive(Clone, Debug)]
-pub(super) struct Revocations {
+pub(super) struct CrlStore {
     /// The CAs in `tls.ca`, and the intermediate ones in `tls.cert`.
-    cas: Arc<[Ca]>,
-    by_signer: BTreeMap<Signer, Series>,
+    cas: Arc<[CrlIssuerCa]>,
+    by_signer: BTreeMap<CrlSigner, SignerCrls>,
     /// The [`Self::digest`] of a member that has nothing but this `tls.crl`.
     pub(super) file_digest: String,
     /// The warnings about the lists in `tls.crl`.
     pub(super) doubts: Vec<String>,
 }
 
-impl Revocations {
+impl CrlStore {
     /// `in_file` has the lists in `tls.crl`.
-    pub(super) fn new(cas: Vec<Ca>, in_file: Vec<Arc<List>>) -> Self {
+    pub(super) fn new(cas: Vec<CrlIssuerCa>, in_file: Vec<Arc<ParsedCrl>>) -> Self {
         let mut doubts: Vec<String> = in_file.iter().filter_map(|list| list.doubt(&cas)).collect();
         doubts.dedup();
-        let mut by_signer: BTreeMap<Signer, Series> = BTreeMap::new();
+        let mut by_signer: BTreeMap<CrlSigner, SignerCrls> = BTreeMap::new();
         for list in in_file {
             let series = by_signer.entry(list.signer(&cas)).or_default();
             series.is_in_file = true;
             series.file_due = series.file_due.max(list.next_update);
             series.lists.push(list);
         }
-        by_signer.values_mut().for_each(Series::put_in_order);
+        by_signer.values_mut().for_each(SignerCrls::put_in_order);
         let mut revocations = Self { cas: cas.into(), by_signer, file_digest: String::new(), doubts };
         revocations.prune();
         revocations.file_digest = revocations.digest();
@@ -53,8 +53,8 @@ impl Revocations {
 
     /// Adds `lists`, whoever has signed them. Returns true if one of them was news. They apply at once, and [`Self::prune`] can wait
     /// until more have arrived.
-    pub(super) fn add(&mut self, lists: impl IntoIterator<Item = Arc<List>>) -> bool {
-        let mut by_signer: BTreeMap<Signer, Vec<Arc<List>>> = BTreeMap::new();
+    pub(super) fn add(&mut self, lists: impl IntoIterator<Item = Arc<ParsedCrl>>) -> bool {
+        let mut by_signer: BTreeMap<CrlSigner, Vec<Arc<ParsedCrl>>> = BTreeMap::new();
         for list in lists {
             by_signer.entry(list.signer(&self.cas)).or_default().push(list);
         }
@@ -67,7 +67,7 @@ impl Revocations {
 
     /// Drops the lists that have become needless. This visits every entry of each CA that has a new list.
     pub(super) fn prune(&mut self) {
-        self.by_signer.values_mut().filter(|series| series.needs_pruning).for_each(Series::prune);
+        self.by_signer.values_mut().filter(|series| series.needs_pruning).for_each(SignerCrls::prune);
     }
 
     pub(super) fn needs_pruning(&self) -> bool {
@@ -75,23 +75,26 @@ impl Revocations {
     }
 
     /// Parses a list, unless the member has it already.
-    pub(super) fn parse(&self, der: CertificateRevocationListDer<'static>) -> Result<Arc<List>, ListError> {
+    pub(super) fn parse(
+        &self,
+        der: CertificateRevocationListDer<'static>,
+    ) -> Result<Arc<ParsedCrl>, CrlError> {
         match self.all().find(|list| list.der == der) {
             Some(known) => Ok(Arc::clone(known)),
-            None => List::parse(der).map(Arc::new),
+            None => ParsedCrl::parse(der).map(Arc::new),
         }
     }
 
-    pub(super) fn can_verify(&self, list: &List) -> bool {
+    pub(super) fn can_verify(&self, list: &ParsedCrl) -> bool {
         list.signer(&self.cas).is_verified()
     }
 
-    pub(super) fn has_false_signature(&self, list: &List) -> bool {
+    pub(super) fn has_false_signature(&self, list: &ParsedCrl) -> bool {
         list.has_false_signature(&self.cas)
     }
 
     /// Returns true if `list` names a certificate that is not revoked yet.
-    pub(super) fn is_stricter(&self, list: &List) -> bool {
+    pub(super) fn is_stricter(&self, list: &ParsedCrl) -> bool {
         match self.by_signer.get(&list.signer(&self.cas)) {
             Some(series) => !series.covers(list),
             None => list.serials().next().is_some(),
@@ -107,22 +110,22 @@ impl Revocations {
     pub(super) fn is_revoked(&self, path: &webpki::VerifiedPath<'_>) -> bool {
         let mut certificate: &Cert<'_> = path.end_entity();
         for issuer in path.intermediate_certificates() {
-            if self.revokes(certificate, &Ca::of_intermediate(issuer)) {
+            if self.revokes(certificate, &CrlIssuerCa::of_intermediate(issuer)) {
                 return true;
             }
             certificate = issuer;
         }
-        self.revokes(certificate, &Ca::of_anchor(path.anchor(), &self.cas))
+        self.revokes(certificate, &CrlIssuerCa::of_anchor(path.anchor(), &self.cas))
     }
 
-    fn revokes(&self, certificate: &Cert<'_>, issuer: &Ca) -> bool {
+    fn revokes(&self, certificate: &Cert<'_>, issuer: &CrlIssuerCa) -> bool {
         self.by_signer.iter().any(|(signer, series)| {
             let mut naming = series.lists.iter().filter(|list| list.names(certificate));
             naming.any(|list| applies_to(certificate, issuer, list, signer, series))
         })
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<List>> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<ParsedCrl>> {
         self.by_signer.values().flat_map(|series| &series.lists)
     }
 
@@ -132,14 +135,14 @@ impl Revocations {
 
     /// The lists of a CA that no TLS file mentions any more still apply here. But the member does not offer them to the others,
     /// because a new member could never verify them.
-    fn current(&self) -> impl Iterator<Item = &Series> {
+    fn current(&self) -> impl Iterator<Item = &SignerCrls> {
         let current =
             self.by_signer.iter().filter(|(signer, series)| signer.is_verified() || series.is_in_file);
         current.map(|(_, series)| series)
     }
 
     /// The lists for the other members, each CA's newest first.
-    pub(super) fn offered(&self) -> impl Iterator<Item = &Arc<List>> {
+    pub(super) fn offered(&self) -> impl Iterator<Item = &Arc<ParsedCrl>> {
         self.current().flat_map(|series| series.lists.iter().rev())
     }
 
@@ -153,7 +156,7 @@ impl Revocations {
 
     /// When the first CA should have issued its next list.
     pub(super) fn next_update(&self) -> Option<WallMs> {
-        self.current().filter_map(Series::next_update).min()
+        self.current().filter_map(SignerCrls::next_update).min()
     }
 }
 
@@ -161,7 +164,13 @@ impl Revocations {
 ///
 /// A list applies unless something shows that it is another key's. Only the operator can add a list that the member cannot
 /// verify, so trusting it lets nobody else revoke anything.
-fn applies_to(certificate: &Cert<'_>, issuer: &Ca, list: &List, signer: &Signer, series: &Series) -> bool {
+fn applies_to(
+    certificate: &Cert<'_>,
+    issuer: &CrlIssuerCa,
+    list: &ParsedCrl,
+    signer: &CrlSigner,
+    series: &SignerCrls,
+) -> bool {
     if list.is_signed_by(&issuer.key) {
         return true;
     }
@@ -182,19 +191,19 @@ fn applies_to(certificate: &Cert<'_>, issuer: &Ca, list: &List, signer: &Signer,
 
 /// The lists that one key has signed.
 #[derive(Clone, Default, Debug)]
-struct Series {
+struct SignerCrls {
     /// The oldest comes first.
-    lists: Vec<Arc<List>>,
+    lists: Vec<Arc<ParsedCrl>>,
     /// Whether `tls.crl` has a list of this key, and when that list's successor is due. The list itself may have been dropped.
     is_in_file: bool,
     file_due: Option<WallMs>,
     needs_pruning: bool,
 }
 
-impl Series {
+impl SignerCrls {
     /// Adds only the lists that are stricter or newer than the known ones. Otherwise two members that have the same
     /// revocations in different lists could exchange those for ever.
-    fn add(&mut self, mut lists: Vec<Arc<List>>) -> bool {
+    fn add(&mut self, mut lists: Vec<Arc<ParsedCrl>>) -> bool {
         let newest = self.newest();
         lists.retain(|list| {
             let previous = newest.get(list.version.id.as_str());
@@ -216,7 +225,7 @@ impl Series {
     }
 
     /// Returns true if these lists name every serial number on `list`.
-    fn covers(&self, list: &List) -> bool {
+    fn covers(&self, list: &ParsedCrl) -> bool {
         self.lists.iter().any(|own| own.der == list.der)
             || list.serials().all(|serial| self.lists.iter().rev().any(|own| own.has_serial(serial)))
     }
@@ -224,7 +233,7 @@ impl Series {
     /// Drops each list whose certificates the remaining ones name too. The newest list stays, because it tells when the next one
     /// is due.
     fn prune(&mut self) {
-        let (mut counts, serials_by_list) = Counts::of(&self.lists);
+        let (mut counts, serials_by_list) = RevokedSerialCounts::of(&self.lists);
         let newest = self.newest();
         let mut kept = Vec::new();
         for (list, serials) in self.lists.iter().zip(serials_by_list) {
@@ -245,21 +254,21 @@ impl Series {
     }
 
     /// The newest list for each CA and distribution point.
-    fn newest(&self) -> BTreeMap<&str, &Arc<List>> {
+    fn newest(&self) -> BTreeMap<&str, &Arc<ParsedCrl>> {
         self.lists.iter().map(|list| (list.version.id.as_str(), list)).collect()
     }
 }
 
-/// The position of a serial number in [`Counts`].
-type SerialIndex = usize;
+/// The position of a serial number in [`RevokedSerialCounts`].
+type RevokedSerialIndex = usize;
 
 /// How many lists name each serial number.
-struct Counts(Vec<u32>);
+struct RevokedSerialCounts(Vec<u32>);
 
-impl Counts {
+impl RevokedSerialCounts {
     /// Also returns the serial numbers of each list. The lists are sorted, so they are merged. A hash table would take more
     /// memory than the lists themselves.
-    fn of(lists: &[Arc<List>]) -> (Self, Vec<Vec<SerialIndex>>) {
+    fn of(lists: &[Arc<ParsedCrl>]) -> (Self, Vec<Vec<RevokedSerialIndex>>) {
         let mut cursors: Vec<_> = lists.iter().map(|list| (list.serials(), Vec::new())).collect();
         let mut lowest = BinaryHeap::new();
         for (place, (unread, _)) in cursors.iter_mut().enumerate() {
@@ -282,11 +291,11 @@ impl Counts {
     }
 
     /// Returns true if only one list names one of `serials`.
-    fn has_unique(&self, serials: &[SerialIndex]) -> bool {
+    fn has_unique(&self, serials: &[RevokedSerialIndex]) -> bool {
         serials.iter().any(|index| self.0.get(*index) == Some(&1))
     }
 
-    fn remove(&mut self, serials: &[SerialIndex]) {
+    fn remove(&mut self, serials: &[RevokedSerialIndex]) {
         for index in serials {
             if let Some(count) = self.0.get_mut(*index) {
                 *count -= 1;

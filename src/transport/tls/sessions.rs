@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 
-use super::error::{Refusal, explain_rejection, refusal};
-use super::identity::{Identity, Role};
+use super::error::{CertificateRejection, explain_rejection, find_rejection};
+use super::identity::{AccessRole, CertificateIdentity};
 use super::material::validity;
-use super::verify::Issued;
+use super::verify::CertificateChainVerifier;
 use vipd_model::WallMs;
 use vipd_runtime::clock;
 
 /// What one connection knows about its other end.
 #[derive(Debug)]
-pub struct Session {
-    pub(super) identity: Identity,
+pub struct TlsSession {
+    pub(super) identity: CertificateIdentity,
     chain: Vec<CertificateDer<'static>>,
     /// The time of the handshake. Later verifications use this time too, so that a jump of the clock ends no connection.
     opened: WallMs,
@@ -34,14 +34,14 @@ pub struct Session {
     waker: AtomicWaker,
 }
 
-impl Session {
+impl TlsSession {
     /// Creates the session of a completed handshake, in which the other end has shown `chain`.
     pub(super) fn new(chain: &[CertificateDer<'static>]) -> Option<Self> {
-        let identity = Identity::of_certificate(chain.first()?).ok()?;
+        let identity = CertificateIdentity::of_certificate(chain.first()?).ok()?;
         let opened = clock::wall();
         let expires = match identity.role {
-            Role::Member => None,
-            Role::Operator | Role::Viewer => Some(expiry(chain, opened)),
+            AccessRole::Member => None,
+            AccessRole::Operator | AccessRole::Viewer => Some(expiry(chain, opened)),
         };
         let (ended, waker) = Default::default();
         Some(Self { identity, chain: chain.to_vec(), opened, expires, ended, waker })
@@ -59,16 +59,16 @@ impl Session {
         }
     }
 
-    pub(super) fn verify_again(&self, issued: &Issued) {
+    pub(super) fn verify_again(&self, issued: &CertificateChainVerifier) {
         if let Err(why) = issued.verify(&self.chain, self.opened) {
             self.end(why);
         }
     }
 
     fn end(&self, why: rustls::Error) {
-        let words = match refusal(&why) {
-            Some(Refusal::Mine(words)) => words,
-            Some(Refusal::Theirs(_)) | None => why.to_string(),
+        let words = match find_rejection(&why) {
+            Some(CertificateRejection::ByUs(words)) => words,
+            Some(CertificateRejection::ByPeer(_)) | None => why.to_string(),
         };
         if self.ended.set(why).is_ok() {
             tracing::warn!(who = %self.identity, "closed a connection because of its certificate: {words}");
@@ -87,17 +87,17 @@ fn expiry(chain: &[CertificateDer<'_>], opened: WallMs) -> WallMs {
 
 /// The sessions of all open connections, incoming and outgoing. The listeners limit their number (`conn/limits.rs`).
 #[derive(Default, Debug)]
-pub(super) struct Sessions(Mutex<Vec<Weak<Session>>>);
+pub(super) struct OpenTlsSessions(Mutex<Vec<Weak<TlsSession>>>);
 
-impl Sessions {
-    pub(super) fn add(&self, session: &Arc<Session>) {
+impl OpenTlsSessions {
+    pub(super) fn add(&self, session: &Arc<TlsSession>) {
         let mut all = self.0.lock();
         all.retain(|open| open.strong_count() > 0);
         all.push(Arc::downgrade(session));
     }
 
     /// Ends every connection whose certificate `issued` refuses.
-    pub(super) fn verify_again(&self, issued: &Issued) {
+    pub(super) fn verify_again(&self, issued: &CertificateChainVerifier) {
         // Work on a copy, so that new handshakes do not wait for the verifications.
         let all = self.0.lock().clone();
         for session in all.iter().filter_map(Weak::upgrade) {

@@ -17,8 +17,8 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use super::identity::{Identity, IdentityError, Port, Role};
-use super::revocations::Revocations;
+use super::identity::{AccessRole, CertificateIdentity, CertificateIdentityError, ListenerPortKind};
+use super::revocations::CrlStore;
 use vipd_model::{Name, WallMs};
 
 /// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
@@ -47,37 +47,37 @@ impl fmt::Display for ExpectedPeer {
 
 /// Why a certificate is refused although the CA issued it.
 #[derive(Debug, thiserror::Error)]
-enum Unwanted {
+enum IdentityRejection {
     #[error(transparent)]
-    Nobody(#[from] IdentityError),
+    Nobody(#[from] CertificateIdentityError),
     #[error("{0} is not of cluster {1}")]
-    Cluster(Identity, Name),
+    Cluster(CertificateIdentity, Name),
     #[error("{0} has no business on the {1} port")]
-    Role(Identity, &'static str),
+    Role(CertificateIdentity, &'static str),
     #[error("{0} answers, not {1}")]
-    Server(Identity, ExpectedPeer),
+    Server(CertificateIdentity, ExpectedPeer),
 }
 
-impl From<Unwanted> for Error {
-    fn from(why: Unwanted) -> Self {
+impl From<IdentityRejection> for Error {
+    fn from(why: IdentityRejection) -> Self {
         Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
     }
 }
 
 /// Verifies that a certificate was issued by a trusted CA and has not been revoked.
 #[derive(Clone, Debug)]
-pub(super) struct Issued {
+pub(super) struct CertificateChainVerifier {
     roots: Arc<RootCertStore>,
     /// Knows no lists, because rustls would consult only one for each issuer's name.
     clients: Arc<dyn ClientCertVerifier>,
-    pub(super) revocations: Arc<Revocations>,
+    pub(super) revocations: Arc<CrlStore>,
 }
 
-impl Issued {
+impl CertificateChainVerifier {
     /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked. Certificates
     /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
     /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the cluster down.
-    pub(super) fn new(roots: Arc<RootCertStore>, revocations: Revocations) -> Result<Self, Error> {
+    pub(super) fn new(roots: Arc<RootCertStore>, revocations: CrlStore) -> Result<Self, Error> {
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
         let clients = clients.map_err(|error| Error::General(error.to_string()))?;
         Ok(Self { roots, clients, revocations: Arc::new(revocations) })
@@ -124,10 +124,15 @@ impl Issued {
     }
 
     /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
-    pub(super) fn check(&self, role: Role, chain: &[CertificateDer<'_>], at: WallMs) -> Result<(), Error> {
+    pub(super) fn check(
+        &self,
+        role: AccessRole,
+        chain: &[CertificateDer<'_>],
+        at: WallMs,
+    ) -> Result<(), Error> {
         self.verify(chain, at)?;
         match (role, chain) {
-            (Role::Member, [leaf, rest @ ..]) => self.is_server(leaf, rest, unix_time(at)),
+            (AccessRole::Member, [leaf, rest @ ..]) => self.is_server(leaf, rest, unix_time(at)),
             _ => Ok(()),
         }
     }
@@ -145,10 +150,10 @@ impl Issued {
 }
 
 /// Returns the identity in `leaf`, unless it is of another cluster.
-fn identity_in(cluster: &Name, leaf: &CertificateDer<'_>) -> Result<Identity, Unwanted> {
-    let identity = Identity::of_certificate(leaf)?;
+fn identity_in(cluster: &Name, leaf: &CertificateDer<'_>) -> Result<CertificateIdentity, IdentityRejection> {
+    let identity = CertificateIdentity::of_certificate(leaf)?;
     if identity.cluster != *cluster {
-        return Err(Unwanted::Cluster(identity, cluster.clone()));
+        return Err(IdentityRejection::Cluster(identity, cluster.clone()));
     }
     Ok(identity)
 }
@@ -160,15 +165,15 @@ fn unix_time(at: WallMs) -> UnixTime {
 /// Verifies client certificates. A certificate must be issued by the CA, belong to this cluster, and have a role that
 /// `port` accepts.
 #[derive(Debug)]
-pub(super) struct Clients {
-    pub(super) issued: Issued,
+pub(super) struct ClientCertificateVerifier {
+    pub(super) chain_verifier: CertificateChainVerifier,
     pub(super) cluster: Name,
-    pub(super) port: Port,
+    pub(super) port: ListenerPortKind,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientCertificateVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.issued.clients.root_hint_subjects()
+        self.chain_verifier.clients.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -178,10 +183,10 @@ impl ClientCertVerifier for Clients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         // Verify the chain first, so that we never parse the identity in an untrusted certificate.
-        let verified = self.issued.is_client(leaf, rest, now)?;
+        let verified = self.chain_verifier.is_client(leaf, rest, now)?;
         let identity = identity_in(&self.cluster, leaf)?;
         if !self.port.takes(identity.role) {
-            return Err(Unwanted::Role(identity, self.port.into_str()).into());
+            return Err(IdentityRejection::Role(identity, self.port.into_str()).into());
         }
         Ok(verified)
     }
@@ -192,7 +197,7 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.issued.clients.verify_tls12_signature(message, certificate, signed)
+        self.chain_verifier.clients.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -201,25 +206,25 @@ impl ClientCertVerifier for Clients {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.issued.clients.verify_tls13_signature(message, certificate, signed)
+        self.chain_verifier.clients.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.issued.clients.supported_verify_schemes()
+        self.chain_verifier.clients.supported_verify_schemes()
     }
 }
 
 /// Verifies server certificates. A certificate must be issued by the CA, and identify the expected member of this
 /// cluster.
 #[derive(Debug)]
-pub(super) struct Server {
-    pub(super) issued: Issued,
+pub(super) struct ServerCertificateVerifier {
+    pub(super) chain_verifier: CertificateChainVerifier,
     pub(super) cluster: Name,
     pub(super) whom: ExpectedPeer,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Server {
+impl ServerCertVerifier for ServerCertificateVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -230,15 +235,15 @@ impl ServerCertVerifier for Server {
     ) -> Result<ServerCertVerified, Error> {
         // Run the client verifier too, because it is the one that checks the revocation lists. A member's certificate
         // is also valid as a client certificate.
-        self.issued.is_client(leaf, rest, now)?;
-        self.issued.is_server(leaf, rest, now)?;
+        self.chain_verifier.is_client(leaf, rest, now)?;
+        self.chain_verifier.is_server(leaf, rest, now)?;
         let identity = identity_in(&self.cluster, leaf)?;
         let meant = match &self.whom {
             ExpectedPeer::Member(name) => identity.name == *name,
             ExpectedPeer::AnyMember => true,
         };
-        if identity.role != Role::Member || !meant {
-            return Err(Unwanted::Server(identity, self.whom.clone()).into());
+        if identity.role != AccessRole::Member || !meant {
+            return Err(IdentityRejection::Server(identity, self.whom.clone()).into());
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -10,29 +10,29 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::error::explain_rejection;
-use super::sessions::Session;
+use super::sessions::TlsSession;
 
 /// A plain TCP or TLS connection. Callers can use both kinds in the same way.
 #[derive(Debug)]
-pub enum Wire {
+pub enum MaybeTlsStream {
     Plain(TcpStream),
     /// Every operation fails once the session has ended.
-    Tls(Box<TlsStream<TcpStream>>, Arc<Session>),
+    Tls(Box<TlsStream<TcpStream>>, Arc<TlsSession>),
 }
 
-impl Wire {
+impl MaybeTlsStream {
     /// The TCP connection underneath.
     pub fn tcp(&self) -> &TcpStream {
         match self {
-            Wire::Plain(tcp) => tcp,
-            Wire::Tls(tls, _) => tls.get_ref().0,
+            MaybeTlsStream::Plain(tcp) => tcp,
+            MaybeTlsStream::Tls(tls, _) => tls.get_ref().0,
         }
     }
 
     fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         match self {
-            Wire::Plain(_) => Ok(()),
-            Wire::Tls(_, session) => session.check(cx),
+            MaybeTlsStream::Plain(_) => Ok(()),
+            MaybeTlsStream::Tls(_, session) => session.check(cx),
         }
     }
 
@@ -41,47 +41,47 @@ impl Wire {
     /// still running.
     pub fn is_fin(&self, read: &io::Result<usize>) -> bool {
         match (self, read) {
-            (Wire::Plain(_), Ok(0)) => true,
-            (Wire::Tls(..), Err(error)) => error.kind() == io::ErrorKind::UnexpectedEof,
-            (Wire::Plain(_), Ok(_) | Err(_)) | (Wire::Tls(..), Ok(_)) => false,
+            (MaybeTlsStream::Plain(_), Ok(0)) => true,
+            (MaybeTlsStream::Tls(..), Err(error)) => error.kind() == io::ErrorKind::UnexpectedEof,
+            (MaybeTlsStream::Plain(_), Ok(_) | Err(_)) | (MaybeTlsStream::Tls(..), Ok(_)) => false,
         }
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
         match self.get_mut() {
-            Wire::Plain(tcp) => Pin::new(tcp).poll_read(cx, into),
+            MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_read(cx, into),
             // With TLS 1.3, a client does not learn that its certificate was rejected until its first read after the
             // handshake (RFC 8446, section 4.4.2.4).
-            Wire::Tls(tls, _) => Pin::new(tls).poll_read(cx, into).map_err(explain_rejection),
+            MaybeTlsStream::Tls(tls, _) => Pin::new(tls).poll_read(cx, into).map_err(explain_rejection),
         }
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
         match self.get_mut() {
-            Wire::Plain(tcp) => Pin::new(tcp).poll_write(cx, bytes),
-            Wire::Tls(tls, _) => Pin::new(tls).poll_write(cx, bytes),
+            MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_write(cx, bytes),
+            MaybeTlsStream::Tls(tls, _) => Pin::new(tls).poll_write(cx, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
         match self.get_mut() {
-            Wire::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            Wire::Tls(tls, _) => Pin::new(tls).poll_flush(cx),
+            MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
+            MaybeTlsStream::Tls(tls, _) => Pin::new(tls).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
         match self.get_mut() {
-            Wire::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Wire::Tls(tls, _) => Pin::new(tls).poll_shutdown(cx),
+            MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
+            MaybeTlsStream::Tls(tls, _) => Pin::new(tls).poll_shutdown(cx),
         }
     }
 
@@ -92,15 +92,15 @@ impl AsyncWrite for Wire {
     ) -> Poll<io::Result<usize>> {
         self.check(cx)?;
         match self.get_mut() {
-            Wire::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, slices),
-            Wire::Tls(tls, _) => Pin::new(tls).poll_write_vectored(cx, slices),
+            MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, slices),
+            MaybeTlsStream::Tls(tls, _) => Pin::new(tls).poll_write_vectored(cx, slices),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Wire::Plain(tcp) => tcp.is_write_vectored(),
-            Wire::Tls(tls, _) => tls.is_write_vectored(),
+            MaybeTlsStream::Plain(tcp) => tcp.is_write_vectored(),
+            MaybeTlsStream::Tls(tls, _) => tls.is_write_vectored(),
         }
     }
 }

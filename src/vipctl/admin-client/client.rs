@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_api::proto::{
     Connection, DiagnoseRequest, Diagnosis, HaproxyFiles, HaproxyFilesRequest, History, HistoryRequest,
@@ -22,13 +23,12 @@ use vipd_api::proto::{
     StatusRequest, TransferLeaderRequest, TransferLeaderResponse,
 };
 use vipd_api::words::LOGIN_KEY;
-use vipctl_common::error::{Error, Kind};
 use vipd_runtime::causes;
-use vipd_runtime::dns::{self, Unresolved};
-use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
+use vipd_runtime::dns::{self, DnsLookupError};
+use vipd_transport::tls::{ExpectedPeer, TlsCredentials, TlsFilePaths};
 
 use crate::failure::error_of;
-use crate::options::{DEFAULT_ENDPOINT, Global};
+use crate::options::{DEFAULT_ENDPOINT, GlobalArguments};
 use crate::own_certificate;
 
 // The maximum time to wait for one endpoint before trying the next. Even a member on another continent returns its
@@ -39,27 +39,27 @@ const LONGEST_TRY: Duration = Duration::from_secs(2);
 // timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
-/// A list of validated endpoints. Creating a `Client` does not open a connection.
-pub struct Client {
-    targets: Vec<Target>,
+/// A list of validated endpoints. Creating a `ClusterClient` does not open a connection.
+pub struct ClusterClient {
+    targets: Vec<AdminEndpoint>,
     timeout: Duration,
 }
 
-struct Target {
+struct AdminEndpoint {
     name: String,
     endpoint: Endpoint,
     /// The client's TLS credentials and the member's `host:port`. `None` if the endpoint does not use TLS.
-    secure: Option<(Arc<Credentials>, String)>,
+    secure: Option<(Arc<TlsCredentials>, String)>,
 }
 
-impl Target {
-    fn dns_failure(&self) -> Option<Unresolved> {
+impl AdminEndpoint {
+    fn dns_failure(&self) -> Option<DnsLookupError> {
         dns::failures().into_iter().find(|failure| self.endpoint.uri().host() == Some(&failure.name))
     }
 }
 
 /// A connection to a member that has responded.
-pub struct Session {
+pub struct AdminSession {
     admin: AdminClient<Channel>,
     /// The endpoint as the operator wrote it.
     pub endpoint: String,
@@ -68,17 +68,17 @@ pub struct Session {
     is_watching: bool,
 }
 
-impl Client {
+impl ClusterClient {
     /// Validates the endpoints and loads the certificates. All failures are reported as usage errors.
-    pub fn new(global: &Global) -> Result<Self, Error> {
+    pub fn new(global: &GlobalArguments) -> Result<Self, CliError> {
         let names: Vec<&str> = global.endpoints.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();
         if names.is_empty() {
             let next = "name a member: --endpoint https://HOST:7401";
-            return Err(Error::new(Kind::Usage, "no endpoint is given", next));
+            return Err(CliError::new(CliErrorKind::Usage, "no endpoint is given", next));
         }
         if names.len() > MOST_ENDPOINTS {
             let cause = format!("{} endpoints are given", names.len());
-            return Err(Error::new(Kind::Usage, cause, format!("give at most {MOST_ENDPOINTS}")));
+            return Err(CliError::new(CliErrorKind::Usage, cause, format!("give at most {MOST_ENDPOINTS}")));
         }
         let mut credentials = None;
         let targets = names.into_iter().map(|name| target(name, global, &mut credentials));
@@ -110,20 +110,20 @@ impl Client {
     /// Connects to the first member that responds and has a quorum. Each endpoint gets a share of the timeout. If no
     /// member has a quorum, falls back to the first member that responded. If no member responds, the error lists the
     /// cause for each endpoint.
-    pub async fn connect(&self, deadline: Instant) -> Result<Session, Error> {
-        self.connect_to(deadline, Session::has_majority).await
+    pub async fn connect(&self, deadline: Instant) -> Result<AdminSession, CliError> {
+        self.connect_to(deadline, AdminSession::has_majority).await
     }
 
     /// Connects to the first member that responds, whether or not that member has a quorum.
-    pub async fn connect_to_first(&self, deadline: Instant) -> Result<Session, Error> {
+    pub async fn connect_to_first(&self, deadline: Instant) -> Result<AdminSession, CliError> {
         self.connect_to(deadline, |_| true).await
     }
 
     async fn connect_to(
         &self,
         deadline: Instant,
-        is_wanted: impl Fn(&Session) -> bool,
-    ) -> Result<Session, Error> {
+        is_wanted: impl Fn(&AdminSession) -> bool,
+    ) -> Result<AdminSession, CliError> {
         // Split the timeout into equal shares: one for each endpoint, and one extra. The extra share leaves time for
         // the actual request, even if only the last endpoint responds.
         let shares = u32::try_from(self.targets.len()).unwrap_or(u32::MAX).saturating_add(1);
@@ -136,7 +136,7 @@ impl Client {
             match timeout_at(limit, reach(target)).await {
                 Ok(Ok(Ok(session))) if is_wanted(&session) => return Ok(session),
                 Ok(Ok(Ok(session))) => second_choice = second_choice.or(Some(session)),
-                Ok(Ok(Err(error))) => crowded = Some(Error { cause: format!("{name}: {error}"), ..error }),
+                Ok(Ok(Err(error))) => crowded = Some(CliError { cause: format!("{name}: {error}"), ..error }),
                 Ok(Err(cause)) => tried.push(format!("{name}: {cause}")),
                 Err(_) => tried.push(match target.dns_failure() {
                     Some(failure) => format!("{name}: {failure}"),
@@ -145,8 +145,9 @@ impl Client {
             }
         }
         let cause = format!("no endpoint reached ({})", tried.join("; "));
-        second_choice
-            .ok_or_else(|| crowded.unwrap_or_else(|| Error::new(Kind::Unreachable, cause, self.next_step())))
+        second_choice.ok_or_else(|| {
+            crowded.unwrap_or_else(|| CliError::new(CliErrorKind::Unreachable, cause, self.next_step()))
+        })
     }
 
     fn next_step(&self) -> &'static str {
@@ -176,7 +177,7 @@ fn with_login<T>(message: T) -> Request<T> {
     request
 }
 
-impl Session {
+impl AdminSession {
     /// Whether the member reported a quorum when vipctl connected to it.
     pub fn has_majority(&self) -> bool {
         self.local.as_ref().is_some_and(|own| own.has_quorum())
@@ -188,37 +189,37 @@ impl Session {
     }
 
     /// The status of the cluster.
-    pub async fn status(&mut self, deadline: Instant) -> Result<Status, Error> {
+    pub async fn status(&mut self, deadline: Instant) -> Result<Status, CliError> {
         let call = self.admin.get_status(StatusRequest { local: false, shared: self.is_watching });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Fetches the member's local status. The member responds without contacting other members.
-    pub async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
+    pub async fn own_status(&mut self, deadline: Instant) -> Result<Status, CliError> {
         let call = self.admin.get_status(StatusRequest { local: true, shared: false });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Past moves.
-    pub async fn history(&mut self, request: HistoryRequest, deadline: Instant) -> Result<History, Error> {
+    pub async fn history(&mut self, request: HistoryRequest, deadline: Instant) -> Result<History, CliError> {
         let call = self.admin.get_history(request);
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// The findings of every member.
-    pub async fn diagnose(&mut self, deadline: Instant) -> Result<Diagnosis, Error> {
+    pub async fn diagnose(&mut self, deadline: Instant) -> Result<Diagnosis, CliError> {
         let call = self.admin.diagnose(DiagnoseRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// Whether the member's HAProxy is newer than its files.
-    pub async fn haproxy_files(&mut self, deadline: Instant) -> Result<HaproxyFiles, Error> {
+    pub async fn haproxy_files(&mut self, deadline: Instant) -> Result<HaproxyFiles, CliError> {
         let call = self.admin.check_haproxy_files(HaproxyFilesRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
     /// The smallest AWS policies for the member's configuration.
-    pub async fn iam_policies(&mut self, deadline: Instant) -> Result<IamPolicies, Error> {
+    pub async fn iam_policies(&mut self, deadline: Instant) -> Result<IamPolicies, CliError> {
         let call = self.admin.get_iam_policies(IamPoliciesRequest {});
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
@@ -233,7 +234,7 @@ impl Session {
         &mut self,
         request: TransferLeaderRequest,
         deadline: Instant,
-    ) -> Result<TransferLeaderResponse, Error> {
+    ) -> Result<TransferLeaderResponse, CliError> {
         let dry_run = request.dry_run;
         let call = self.admin.transfer_leader(with_login(request));
         answer(deadline, call).await.map_err(|none| {
@@ -242,13 +243,17 @@ impl Session {
     }
 
     /// Sends an order, such as drain or pause. The request is never retried, on this member or any other.
-    pub async fn order(&mut self, request: OrderRequest, deadline: Instant) -> Result<StandingOrders, Error> {
+    pub async fn order(
+        &mut self,
+        request: OrderRequest,
+        deadline: Instant,
+    ) -> Result<StandingOrders, CliError> {
         let call = self.admin.order(with_login(request));
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
 
     /// The members of the cluster.
-    pub async fn members(&mut self, request: MembersRequest, deadline: Instant) -> Result<Members, Error> {
+    pub async fn members(&mut self, request: MembersRequest, deadline: Instant) -> Result<Members, CliError> {
         let call = self.admin.change_members(request);
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
@@ -258,32 +263,32 @@ impl Session {
         &mut self,
         request: MembersRequest,
         deadline: Instant,
-    ) -> Result<Members, Error> {
+    ) -> Result<Members, CliError> {
         let call = self.admin.change_members(with_login(request));
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
     }
 }
 
 /// The reason why a request failed.
-enum NoResult {
+enum AdminRequestError {
     /// The member answered with an error.
     Answered(tonic::Status),
     TimedOut,
     Broken(String),
 }
 
-impl NoResult {
-    fn of_a_question(self, endpoint: &str) -> Error {
+impl AdminRequestError {
+    fn of_a_question(self, endpoint: &str) -> CliError {
         match self {
-            NoResult::Answered(status) => error_of(endpoint, &status),
+            AdminRequestError::Answered(status) => error_of(endpoint, &status),
             // The member returned its local status a moment ago, so attribute the timeout to the leader.
-            NoResult::TimedOut => Error::new(
-                Kind::NoQuorum,
+            AdminRequestError::TimedOut => CliError::new(
+                CliErrorKind::NoQuorum,
                 format!("{endpoint}: no answer in time"),
                 "see vipctl status, or allow more --timeout",
             ),
-            NoResult::Broken(cause) => Error::new(
-                Kind::NoQuorum,
+            AdminRequestError::Broken(cause) => CliError::new(
+                CliErrorKind::NoQuorum,
                 format!("{endpoint}: the connection broke: {cause}"),
                 "ask again, or another member: --endpoint URL",
             ),
@@ -292,17 +297,17 @@ impl NoResult {
 
     /// Builds the error for a failed mutating request. Without a response the outcome is unknown, because the member
     /// may have made the change.
-    fn of_a_change(self, endpoint: &str) -> Error {
+    fn of_a_change(self, endpoint: &str) -> CliError {
         let next = "see vipctl history -n 1 and vipctl status before you ask again";
         match self {
-            NoResult::Answered(status) => error_of(endpoint, &status),
-            NoResult::TimedOut => Error::new(
-                Kind::NoQuorum,
+            AdminRequestError::Answered(status) => error_of(endpoint, &status),
+            AdminRequestError::TimedOut => CliError::new(
+                CliErrorKind::NoQuorum,
                 format!("{endpoint}: no answer in time, so the outcome is unknown"),
                 next,
             ),
-            NoResult::Broken(cause) => Error::new(
-                Kind::Failed,
+            AdminRequestError::Broken(cause) => CliError::new(
+                CliErrorKind::Failed,
                 format!("{endpoint}: the connection broke, so the outcome is unknown: {cause}"),
                 next,
             ),
@@ -313,20 +318,20 @@ impl NoResult {
 async fn answer<T>(
     deadline: Instant,
     call: impl Future<Output = Result<Response<T>, tonic::Status>>,
-) -> Result<T, NoResult> {
+) -> Result<T, AdminRequestError> {
     match timeout_at(deadline, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         // If `status.source()` is set, the status is a local transport error from tonic, not a response from the
         // member.
-        Ok(Err(status)) if status.source().is_some() => Err(NoResult::Broken(why_broken(&status))),
-        Ok(Err(status)) => Err(NoResult::Answered(status)),
-        Err(_) => Err(NoResult::TimedOut),
+        Ok(Err(status)) if status.source().is_some() => Err(AdminRequestError::Broken(why_broken(&status))),
+        Ok(Err(status)) => Err(AdminRequestError::Answered(status)),
+        Err(_) => Err(AdminRequestError::TimedOut),
     }
 }
 
 /// Connects and requests the member's local status. Even an error response shows that the member is alive.
 /// The inner error is that of a member which runs, but has too many connections.
-async fn reach(target: &Target) -> Result<Result<Session, Error>, String> {
+async fn reach(target: &AdminEndpoint) -> Result<Result<AdminSession, CliError>, String> {
     let mut admin = AdminClient::new(channel(target).await?);
     let local = match admin.get_status(StatusRequest { local: true, shared: false }).await {
         Ok(response) => Some(response.into_inner()),
@@ -339,15 +344,15 @@ async fn reach(target: &Target) -> Result<Result<Session, Error>, String> {
         }
         Err(_) => None,
     };
-    Ok(Ok(Session { admin, endpoint: target.name.clone(), local, is_watching: false }))
+    Ok(Ok(AdminSession { admin, endpoint: target.name.clone(), local, is_watching: false }))
 }
 
 /// Loads the user's certificate and key, and the CA for verifying members' certificates.
-fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
+fn tls(global: &GlobalArguments) -> Result<Arc<TlsCredentials>, CliError> {
     let lacks = |what: &str| {
         let cause = format!("https needs {what}");
-        Error::new(
-            Kind::Usage,
+        CliError::new(
+            CliErrorKind::Usage,
             cause,
             "add --ca FILE --cert FILE --key FILE; vipctl certs issue operator NAME makes a pair",
         )
@@ -356,12 +361,12 @@ fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
     let (Some(cert), Some(key)) = (global.cert.clone(), global.key.clone()) else {
         return Err(lacks("your certificate and its key"));
     };
-    let files = Files { ca, cert, key, crl: None };
-    let credentials = Credentials::of_person(files.clone()).map_err(|error| {
+    let files = TlsFilePaths { ca, cert, key, crl: None };
+    let credentials = TlsCredentials::of_person(files.clone()).map_err(|error| {
         // The error names the keys of vipd.toml. Rewrite them as vipctl's options: `tls.ca` becomes `--ca`.
         let cause = error.to_string().replacen("tls.", "--", 1);
-        Error::new(
-            Kind::Usage,
+        CliError::new(
+            CliErrorKind::Usage,
             cause,
             "name files in PEM that belong together; vipctl certs show tells what they are",
         )
@@ -370,16 +375,24 @@ fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
     Ok(Arc::new(credentials))
 }
 
-fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) -> Result<Target, Error> {
+fn target(
+    name: &str,
+    global: &GlobalArguments,
+    shared: &mut Option<Arc<TlsCredentials>>,
+) -> Result<AdminEndpoint, CliError> {
     let wrong = |why: &str| {
         let next = "write http://HOST:PORT, https://HOST:PORT or unix:PATH";
-        Error::new(Kind::Usage, format!("endpoint {name}: {why}"), next)
+        CliError::new(CliErrorKind::Usage, format!("endpoint {name}: {why}"), next)
     };
     let mut later_words = name.split(|c: char| c.is_whitespace() || c == ';').skip(1);
     if later_words.any(|word| ["http://", "https://", "unix:"].iter().any(|scheme| word.starts_with(scheme)))
     {
         let next = "separate the endpoints by commas, or repeat --endpoint";
-        return Err(Error::new(Kind::Usage, format!("endpoint {name}: several URLs are given as one"), next));
+        return Err(CliError::new(
+            CliErrorKind::Usage,
+            format!("endpoint {name}: several URLs are given as one"),
+            next,
+        ));
     }
     let encrypted = name.strip_prefix("https://");
     if encrypted.is_none() && !name.starts_with("http://") && !name.starts_with("unix:") {
@@ -399,10 +412,10 @@ fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) ->
         };
         secure = Some((credentials, address));
     }
-    Ok(Target { name: name.to_owned(), endpoint, secure })
+    Ok(AdminEndpoint { name: name.to_owned(), endpoint, secure })
 }
 
-async fn channel(target: &Target) -> Result<Channel, String> {
+async fn channel(target: &AdminEndpoint) -> Result<Channel, String> {
     let connected = match &target.secure {
         None if target.name.starts_with("unix:") => target.endpoint.connect().await,
         None => {

@@ -1,16 +1,16 @@
 //! The gate between the steps of a rolling change: it tells whether members are in service.
 
 use tokio::time::Instant;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
-use vipd_api::problem::Names;
+use vipd_api::problem::NameList;
 use vipd_api::proto::{Member, Status};
-use vipctl_common::error::{Error, Kind};
 
-use crate::client::{Client, Session};
+use crate::client::{AdminSession, ClusterClient};
 
 /// What the gate is asked. By default, whether the contacted member is in service.
 #[derive(Clone, Copy, Default)]
-pub struct Question {
+pub struct InServiceQuery {
     /// Ask about every member of the cluster.
     pub all: bool,
     /// Ask only whether the members vote.
@@ -18,8 +18,8 @@ pub struct Question {
 }
 
 /// Checks that the members selected by `question` are in service, and returns them. Fails if any of them is not.
-pub async fn ask(client: &Client, question: Question) -> Result<Vec<Member>, Error> {
-    let Question { all, votes } = question;
+pub async fn ask(client: &ClusterClient, question: InServiceQuery) -> Result<Vec<Member>, CliError> {
+    let InServiceQuery { all, votes } = question;
     let deadline = client.deadline();
     let mut session = client.connect_to_first(deadline).await?;
     let status = if all { session.status(deadline).await? } else { own_view(&mut session, deadline).await? };
@@ -36,10 +36,10 @@ pub async fn ask(client: &Client, question: Question) -> Result<Vec<Member>, Err
             .any(|requests| !requests.broken_by_reload.is_empty())
             && !votes
         {
-            return Err(Error::new(Kind::Refused, cause, format!("{GO_BACK}; {IF_MAINTENANCE}")));
+            return Err(CliError::new(CliErrorKind::Refused, cause, format!("{GO_BACK}; {IF_MAINTENANCE}")));
         }
         let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
-        return Err(Error::new(Kind::Refused, cause, next));
+        return Err(CliError::new(CliErrorKind::Refused, cause, next));
     }
     if all && !votes {
         check_drains(&members)?;
@@ -48,27 +48,29 @@ pub async fn ask(client: &Client, question: Question) -> Result<Vec<Member>, Err
 }
 
 /// A drained member is in service, but takes no clients when the next host goes down.
-fn check_drains(members: &[&Member]) -> Result<(), Error> {
+fn check_drains(members: &[&Member]) -> Result<(), CliError> {
     let serving = members.iter().filter(|member| !member.witness);
     let (drained, left): (Vec<&&Member>, Vec<&&Member>) = serving.partition(|member| member.drained);
     let Some(first) = drained.first() else { return Ok(()) };
     if left.len() > 1 {
         return Ok(());
     }
-    let names = Names::of(drained.iter().map(|member| &member.name));
+    let names = NameList::of(drained.iter().map(|member| &member.name));
     let cause =
         format!("not in service: {names} {} drained, so no member could take over", names.pick("is", "are"));
-    Err(Error::new(Kind::Refused, cause, format!("vipctl undrain {}", first.name)))
+    Err(CliError::new(CliErrorKind::Refused, cause, format!("vipctl undrain {}", first.name)))
 }
 
 /// Returns the member's local status. If the member has no status yet, the error explains why.
-pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
+pub async fn own_view(session: &mut AdminSession, deadline: Instant) -> Result<Status, CliError> {
     if let Some(status) = session.local.take() {
         return Ok(status);
     }
     session.status(deadline).await.map_err(|error| match error.kind {
         // Here `NoQuorum` means that the member has not joined a cluster yet.
-        Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
+        CliErrorKind::NoQuorum => {
+            CliError { kind: CliErrorKind::Refused, cause: format!("not in service: {error}"), ..error }
+        }
         _ => error,
     })
 }

@@ -10,5 +10,5 @@ pub mod gate;
 mod options;
 mod own_certificate;
 
-pub use client::{Client, Session};
-pub use options::{DEFAULT_ENDPOINT, Global};
+pub use client::{AdminSession, ClusterClient};
+pub use options::{DEFAULT_ENDPOINT, GlobalArguments};

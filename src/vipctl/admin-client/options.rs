@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use vipctl_common::console::Output;
+use vipctl_common::console::OutputFormat;
 use vipctl_common::duration;
 
 /// The admin socket of a member on this host.
@@ -13,7 +13,7 @@ pub const DEFAULT_ENDPOINT: &str = "unix:/run/vipd/admin.sock";
 /// The options of every command.
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalArguments {
     /// A member to ask, as http://, https:// or unix:PATH. Repeat the option to have several tried in order
     #[arg(long = "endpoint", value_name = "URL", global = true, value_delimiter = ',')]
     #[arg(env = "VIPCTL_ENDPOINTS", hide_env_values = true)]
@@ -44,7 +44,7 @@ pub struct Global {
     pub key: Option<PathBuf>,
     /// The output format
     #[arg(short, long, value_enum, default_value = "table", global = true)]
-    pub output: Output,
+    pub output: OutputFormat,
     /// How long to wait for an answer, over all endpoints: 500ms, 5s, 2m
     #[arg(long, value_name = "TIME", default_value = "5s", global = true)]
     #[arg(value_parser = duration::parse)]

@@ -7,12 +7,12 @@ use vipctl_common::cluster_dir::has_run_in;
 use vipctl_common::console;
 use vipctl_common::shell::shell_word;
 use vipd_runtime::clock;
-use vipd_transport::tls::{Credentials, Identity};
+use vipd_transport::tls::{CertificateIdentity, TlsCredentials};
 
 const WARNING_DAYS: i64 = 14;
 
 /// Warns only once, although a command may connect many times.
-pub(crate) fn warn_of_expiry(credentials: &Credentials, file: &Path) {
+pub(crate) fn warn_of_expiry(credentials: &TlsCredentials, file: &Path) {
     static WARNED: Once = Once::new();
     let lifetime = credentials.lifetime();
     let now = clock::wall();
@@ -24,7 +24,7 @@ pub(crate) fn warn_of_expiry(credentials: &Credentials, file: &Path) {
     WARNED.call_once(|| console::warn(&[warning]));
 }
 
-fn renewal(Identity { role, name, .. }: &Identity, file: &Path) -> String {
+fn renewal(CertificateIdentity { role, name, .. }: &CertificateIdentity, file: &Path) -> String {
     if file.ends_with("operator.pem") {
         let dir = file.with_file_name(".");
         let dir = if has_run_in(&dir) {
@@ -46,9 +46,9 @@ mod tests {
 
     #[test]
     fn the_renewal_of_inits_certificate_names_its_directory() {
-        let identity = Identity {
+        let identity = CertificateIdentity {
             cluster: "edge".parse().unwrap(),
-            role: vipd_transport::tls::Role::Operator,
+            role: vipd_transport::tls::AccessRole::Operator,
             name: "admin".parse().unwrap(),
         };
         let dir = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
 //! The root of vipctl's command line, which lists every command.
 
 use clap::{Parser, Subcommand};
-use vipctl_admin_client::Global;
+use vipctl_admin_client::GlobalArguments;
 use vipctl_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
     rescue, rollout, routes, status, transfer_leader,
@@ -30,49 +30,49 @@ Example:
 /// Inspect and operate a vipd cluster, which keeps a VIP on a healthy HAProxy
 #[derive(Parser)]
 #[command(name = "vipctl", version, long_version = vipd_api::LONG_VERSION, after_help = EXIT_CODES)]
-pub(crate) struct Cli {
+pub(crate) struct VipctlArguments {
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArguments,
     #[command(subcommand)]
-    pub verb: Verb,
+    pub verb: VipctlCommand,
     /// Neither `--endpoint` nor its variable is given.
     #[arg(skip)]
     pub has_default_endpoint: bool,
 }
 
 #[derive(Subcommand)]
-pub(crate) enum Verb {
-    Status(status::Arguments),
-    Routes(routes::Arguments),
-    TransferLeader(transfer_leader::Arguments),
-    Drain(drain::Arguments),
-    Undrain(order::Undrain),
-    Pause(order::Pause),
-    Resume(order::Resume),
-    Rebalance(order::Rebalance),
-    History(history::Arguments),
-    Drill(drill::Arguments),
-    Init(Box<init::Arguments>),
+pub(crate) enum VipctlCommand {
+    Status(status::StatusArguments),
+    Routes(routes::RoutesArguments),
+    TransferLeader(transfer_leader::TransferLeaderArguments),
+    Drain(drain::DrainArguments),
+    Undrain(order::UndrainArguments),
+    Pause(order::PauseArguments),
+    Resume(order::ResumeArguments),
+    Rebalance(order::RebalanceArguments),
+    History(history::HistoryArguments),
+    Drill(drill::DrillArguments),
+    Init(Box<init::InitArguments>),
     Apply(apply::Arguments),
     Rollout(rollout::Arguments),
-    Install(install::Arguments),
-    Certs(certs::Arguments),
-    Doctor(doctor::Arguments),
-    Report(report::Arguments),
-    Rescue(rescue::Arguments),
-    IamPolicy(iam_policy::Arguments),
-    InService(in_service::Arguments),
-    AwaitTermination(await_termination::Arguments),
-    Member(member::Arguments),
-    Check(check::Arguments),
-    Follow(follow::Arguments),
-    Import(vipctl_import::Arguments),
-    Completion(completion::Arguments),
+    Install(install::InstallArguments),
+    Certs(certs::CertsArguments),
+    Doctor(doctor::DoctorArguments),
+    Report(report::BugReportArguments),
+    Rescue(rescue::RescueArguments),
+    IamPolicy(iam_policy::IamPolicyArguments),
+    InService(in_service::InServiceArguments),
+    AwaitTermination(await_termination::AwaitTerminationArguments),
+    Member(member::MemberArguments),
+    Check(check::CheckArguments),
+    Follow(follow::FollowArguments),
+    Import(vipctl_import::ImportArguments),
+    Completion(completion::CompletionArguments),
     #[command(hide = true)]
-    Manual(manual::Arguments),
+    Manual(manual::ManPageArguments),
 }
 
-impl Verb {
+impl VipctlCommand {
     /// Returns false for a command that asks no member, or that is only about this host's.
     pub(crate) fn can_ask_any_member(&self) -> bool {
         !matches!(

@@ -17,18 +17,18 @@ use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 use clap::error::ErrorKind;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::reader;
-use vipctl_admin_client::Client;
 use vipctl_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
     rescue, rollout, routes, status, transfer_leader,
 };
-use vipctl_setup::init::access::Access;
+use vipctl_setup::init::access::ClusterConnectionDefaults;
 use vipctl_setup::{apply, certs, iam_policy, init, install};
 
-use crate::arguments::{Cli, Verb};
+use crate::arguments::{VipctlArguments, VipctlCommand};
 
 /// Runs the command of this process's arguments.
 pub fn main() -> ExitCode {
@@ -58,51 +58,61 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs the command. If no endpoint is named, the directory of `vipctl init` may supply the members and the credentials.
-async fn run(mut cli: Cli) -> Result<ExitCode, Error> {
-    let access =
-        if cli.has_default_endpoint && cli.verb.can_ask_any_member() { Access::find() } else { None };
+async fn run(mut cli: VipctlArguments) -> Result<ExitCode, CliError> {
+    let access = if cli.has_default_endpoint && cli.verb.can_ask_any_member() {
+        ClusterConnectionDefaults::find()
+    } else {
+        None
+    };
     let advice = access.as_ref().and_then(|access| access.fill(&mut cli.global).err());
     // A rollout reaches the directory's hosts over SSH.
-    let needs_port = !matches!(cli.verb, Verb::Rollout(_));
+    let needs_port = !matches!(cli.verb, VipctlCommand::Rollout(_));
     dispatch(cli, access.as_ref()).await.map_err(|error| match advice {
-        Some(next) if needs_port && error.kind == Kind::Unreachable => Error { next, ..error },
+        Some(next) if needs_port && error.kind == CliErrorKind::Unreachable => CliError { next, ..error },
         _ => error,
     })
 }
 
-async fn dispatch(cli: Cli, access: Option<&Access>) -> Result<ExitCode, Error> {
+async fn dispatch(
+    cli: VipctlArguments,
+    access: Option<&ClusterConnectionDefaults>,
+) -> Result<ExitCode, CliError> {
     let output = cli.global.output;
-    let client = || Client::new(&cli.global);
+    let client = || ClusterClient::new(&cli.global);
     match cli.verb {
-        Verb::Status(arguments) => status::run(&client()?, output, &arguments).await,
-        Verb::Routes(_) => routes::run(&client()?, output).await,
-        Verb::TransferLeader(arguments) => transfer_leader::run(&client()?, output, arguments).await,
-        Verb::Drain(arguments) => drain::run(&client()?, output, arguments).await,
-        Verb::Undrain(arguments) => order::undrain(&client()?, output, &arguments).await,
-        Verb::Pause(_) => order::pause(&client()?, output).await,
-        Verb::Rebalance(_) => order::rebalance(&client()?, output).await,
-        Verb::Resume(_) => order::resume(&client()?, output).await,
-        Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
-        Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
-        Verb::Init(arguments) => init::run(&arguments, output),
-        Verb::Apply(arguments) => apply::run(&arguments, output).await,
-        Verb::Rollout(arguments) => {
+        VipctlCommand::Status(arguments) => status::run(&client()?, output, &arguments).await,
+        VipctlCommand::Routes(_) => routes::run(&client()?, output).await,
+        VipctlCommand::TransferLeader(arguments) => transfer_leader::run(&client()?, output, arguments).await,
+        VipctlCommand::Drain(arguments) => drain::run(&client()?, output, arguments).await,
+        VipctlCommand::Undrain(arguments) => order::undrain(&client()?, output, &arguments).await,
+        VipctlCommand::Pause(_) => order::pause(&client()?, output).await,
+        VipctlCommand::Rebalance(_) => order::rebalance(&client()?, output).await,
+        VipctlCommand::Resume(_) => order::resume(&client()?, output).await,
+        VipctlCommand::History(arguments) => history::run(&client()?, output, &arguments).await,
+        VipctlCommand::Drill(arguments) => drill::run(&client()?, output, arguments).await,
+        VipctlCommand::Init(arguments) => init::run(&arguments, output),
+        VipctlCommand::Apply(arguments) => apply::run(&arguments, output).await,
+        VipctlCommand::Rollout(arguments) => {
             rollout::run(&cli.global, access.map(|access| &access.blueprint), &arguments).await
         }
-        Verb::Install(arguments) => install::run(&arguments, output).await,
-        Verb::Certs(arguments) => certs::run(&arguments, output),
-        Verb::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
-        Verb::Report(arguments) => report::run(&cli.global, &arguments).await,
-        Verb::Rescue(_) => rescue::run(&client()?, output).await,
-        Verb::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,
-        Verb::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
-        Verb::AwaitTermination(arguments) => await_termination::run(&client()?, output, &arguments).await,
-        Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
-        Verb::Check(arguments) => check::run(&cli.global, arguments).await,
-        Verb::Follow(arguments) => reader::while_read(follow::run(&client()?, output, arguments)).await,
-        Verb::Import(arguments) => vipctl_import::run(&arguments, output),
-        Verb::Completion(arguments) => completion::run(&arguments, Cli::command()),
-        Verb::Manual(arguments) => manual::run(&arguments, Cli::command()),
+        VipctlCommand::Install(arguments) => install::run(&arguments, output).await,
+        VipctlCommand::Certs(arguments) => certs::run(&arguments, output),
+        VipctlCommand::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
+        VipctlCommand::Report(arguments) => report::run(&cli.global, &arguments).await,
+        VipctlCommand::Rescue(_) => rescue::run(&client()?, output).await,
+        VipctlCommand::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,
+        VipctlCommand::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
+        VipctlCommand::AwaitTermination(arguments) => {
+            await_termination::run(&client()?, output, &arguments).await
+        }
+        VipctlCommand::Member(arguments) => member::run(&client()?, output, arguments).await,
+        VipctlCommand::Check(arguments) => check::run(&cli.global, arguments).await,
+        VipctlCommand::Follow(arguments) => {
+            reader::while_read(follow::run(&client()?, output, arguments)).await
+        }
+        VipctlCommand::Import(arguments) => vipctl_import::run(&arguments, output),
+        VipctlCommand::Completion(arguments) => completion::run(&arguments, VipctlArguments::command()),
+        VipctlCommand::Manual(arguments) => manual::run(&arguments, VipctlArguments::command()),
     }
 }
 
@@ -116,16 +126,16 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
         || arguments
             .array_windows()
             .any(|[flag, value]| (flag == "-o" || flag == "--output") && value == "json");
-    let output = if wants_json { Output::Json } else { Output::Table };
+    let output = if wants_json { OutputFormat::Json } else { OutputFormat::Table };
     if let Some(next) = missing_verb(wrong) {
         if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             let _ = wrong.print();
         }
-        console::report(&Error::new(Kind::Usage, "a command is missing", next), output);
+        console::report(&CliError::new(CliErrorKind::Usage, "a command is missing", next), output);
     } else if let Some(error) = usage::move_by_another_name(wrong) {
         console::report(&error, output);
     } else if wants_json && !asked_for_help {
-        console::report(&Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help"), output);
+        console::report(&CliError::new(CliErrorKind::Usage, cause_of(wrong), "see vipctl --help"), output);
     } else {
         // Ignore a write error, because there is nowhere left to report it.
         let _ = wrong.print();

@@ -5,9 +5,9 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 
-use crate::arguments::Cli;
+use crate::arguments::VipctlArguments;
 
 /// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
 const LOCAL_COMMANDS: [&str; 6] = ["init", "apply", "install", "import", "certs", "completion"];
@@ -33,11 +33,11 @@ Something is wrong: begin with vipctl status, which says what to do next.
 A new cluster: begin with vipctl init --help.
 The runbook is /usr/share/doc/vipd/docs/RUNBOOK.md.";
 
-pub(crate) fn parse() -> Result<Cli, clap::Error> {
+pub(crate) fn parse() -> Result<VipctlArguments, clap::Error> {
     let mut root = command();
     let matches = root.try_get_matches_from_mut(std::env::args_os())?;
-    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
-    Ok(Cli {
+    let cli = VipctlArguments::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
+    Ok(VipctlArguments {
         has_default_endpoint: matches.value_source("endpoints") == Some(ValueSource::DefaultValue),
         ..cli
     })
@@ -46,7 +46,7 @@ pub(crate) fn parse() -> Result<Cli, clap::Error> {
 /// Builds the argument parser. Every command accepts all global options, but `LOCAL_COMMANDS` ignore the connection
 /// options and hide them from their help.
 fn command() -> Command {
-    let root = Cli::command();
+    let root = VipctlArguments::command();
     let ignored =
         root.get_arguments().filter(|option| CONNECTION_OPTIONS.contains(&option.get_id().as_str()));
     let hidden: Vec<Arg> = ignored.map(|option| option.clone().hide(true)).collect();
@@ -76,12 +76,12 @@ fn help_template(root: &Command) -> String {
 }
 
 /// Returns a hint if the unknown command is the manual's word for a move. clap suggests only similar spellings.
-pub(crate) fn move_by_another_name(wrong: &clap::Error) -> Option<Error> {
+pub(crate) fn move_by_another_name(wrong: &clap::Error) -> Option<CliError> {
     let word = wrong.get(ContextKind::InvalidSubcommand)?.to_string();
     let next = "vipctl transfer-leader --to NAME moves the VIP to a member, and vipctl drain NAME moves all clients off one";
     ["failover", "switchover", "move"]
         .contains(&word.as_str())
-        .then(|| Error::new(Kind::Usage, format!("there is no command {word}"), next))
+        .then(|| CliError::new(CliErrorKind::Usage, format!("there is no command {word}"), next))
 }
 
 /// Replaces the usage line in the error with the line from `--help`. clap's default line shows an option as required
@@ -96,8 +96,8 @@ pub(crate) fn as_in_help(mut wrong: clap::Error) -> clap::Error {
 }
 
 fn of_given_command() -> Option<StyledStr> {
-    let matches = Cli::command().ignore_errors(true).try_get_matches().ok()?;
-    let mut root = Cli::command();
+    let matches = VipctlArguments::command().ignore_errors(true).try_get_matches().ok()?;
+    let mut root = VipctlArguments::command();
     root.build();
     let (mut command, mut matches) = (&mut root, &matches);
     while let Some((name, inner)) = matches.subcommand() {

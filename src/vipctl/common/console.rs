@@ -6,40 +6,40 @@ use anstream::AutoStream;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::error::{Error, Kind};
-use crate::render::{self, Tone, Width, paint, tone};
+use crate::error::{CliError, CliErrorKind};
+use crate::render::{self, TerminalWidth, TextStyle, paint, tone};
 use crate::{json, reader};
 
 /// The output format: human-readable text or JSON.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum OutputFormat {
     Table,
     Json,
 }
 
-impl Output {
+impl OutputFormat {
     /// Prints a command's result to standard output: either `value` as JSON, or the page that `text` returns.
-    pub fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Error> {
+    pub fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), CliError> {
         match self {
-            Output::Table => print(&text()),
-            Output::Json => print_json(value),
+            OutputFormat::Table => print(&text()),
+            OutputFormat::Json => print_json(value),
         }
     }
 }
 
 /// Prints to standard output, using colour if it is a terminal.
-pub fn print(text: &str) -> Result<(), Error> {
+pub fn print(text: &str) -> Result<(), CliError> {
     let out = std::io::stdout();
     print_bytes(paint(text, AutoStream::choice(&out)).as_bytes())
 }
 
 /// Prints `value` to standard output as indented JSON.
-pub fn print_json(value: &impl Serialize) -> Result<(), Error> {
+pub fn print_json(value: &impl Serialize) -> Result<(), CliError> {
     print(&json::pretty(value)?)
 }
 
 /// Writes `bytes` to standard output unchanged. A broken pipe, as after `| head`, is not an error.
-pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
+pub fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
@@ -49,16 +49,16 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
         }
         Err(error) => {
             let cause = format!("cannot write to standard output: {error}");
-            Err(Error::new(Kind::Failed, cause, "make room for it, or send it elsewhere"))
+            Err(CliError::new(CliErrorKind::Failed, cause, "make room for it, or send it elsewhere"))
         }
     }
 }
 
 /// Prints `error`, either as text on standard error or as JSON on standard output.
-pub fn report(error: &Error, output: Output) {
+pub fn report(error: &CliError, output: OutputFormat) {
     match output {
-        Output::Table => complain(&error.in_words(Width::of(std::io::stderr()))),
-        Output::Json => say_last(&error.as_json()),
+        OutputFormat::Table => complain(&error.in_words(TerminalWidth::of(std::io::stderr()))),
+        OutputFormat::Json => say_last(&error.as_json()),
     }
 }
 
@@ -95,7 +95,7 @@ pub fn errors_on_a_terminal() -> bool {
 
 /// Draws `page` over the previous page. Lines are overwritten one by one, because clearing the screen first would cause
 /// flicker.
-pub fn redraw(page: &str) -> Result<(), Error> {
+pub fn redraw(page: &str) -> Result<(), CliError> {
     const HOME: &str = "\x1b[H";
     const CLEAR_LINE: &str = "\x1b[K";
     const CLEAR_BELOW: &str = "\x1b[J";
@@ -122,7 +122,7 @@ fn within(page: &str, rows: usize) -> String {
     let shown = room.saturating_sub(1);
     let mut cut: String = lines.iter().take(shown).flat_map(|line| [line, "\n"]).collect();
     let more = format!("{} more lines: a taller window shows them", lines.len() - shown);
-    cut.push_str(&format!("{}\n", tone(Tone::Dim, &more)));
+    cut.push_str(&format!("{}\n", tone(TextStyle::Dim, &more)));
     cut
 }
 

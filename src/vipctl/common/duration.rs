@@ -6,7 +6,7 @@ use std::time::Duration;
 const LONGEST: Duration = Duration::from_hours(1);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
+pub enum DurationError {
     #[error("no unit: write {0}s or {0}ms")]
     NoUnit(u64),
     #[error("not a time: write a number and ms, s or m, as in 500ms, 5s, 2m")]
@@ -18,16 +18,16 @@ pub enum Wrong {
 }
 
 /// Parses a duration such as `500ms`, `5s` or `2m`. It must be greater than zero and at most one hour.
-pub fn parse(text: &str) -> Result<Duration, Wrong> {
+pub fn parse(text: &str) -> Result<Duration, DurationError> {
     if let Ok(number) = text.parse() {
-        return Err(Wrong::NoUnit(number));
+        return Err(DurationError::NoUnit(number));
     }
-    let time: jiff::SignedDuration = text.parse().map_err(|_| Wrong::Malformed)?;
-    let time = Duration::try_from(time).map_err(|_| Wrong::Malformed)?;
+    let time: jiff::SignedDuration = text.parse().map_err(|_| DurationError::Malformed)?;
+    let time = Duration::try_from(time).map_err(|_| DurationError::Malformed)?;
     if time.is_zero() {
-        return Err(Wrong::Zero);
+        return Err(DurationError::Zero);
     }
-    if time > LONGEST { Err(Wrong::TooLong) } else { Ok(time) }
+    if time > LONGEST { Err(DurationError::TooLong) } else { Ok(time) }
 }
 
 #[cfg(test)]
@@ -44,11 +44,11 @@ mod tests {
 
     #[test]
     fn invalid_durations_are_refused() {
-        assert_eq!(parse("5"), Err(Wrong::NoUnit(5)));
-        assert_eq!(parse("0s"), Err(Wrong::Zero));
-        assert_eq!(parse("61m"), Err(Wrong::TooLong));
+        assert_eq!(parse("5"), Err(DurationError::NoUnit(5)));
+        assert_eq!(parse("0s"), Err(DurationError::Zero));
+        assert_eq!(parse("61m"), Err(DurationError::TooLong));
         for text in ["", "s", "-5s", "5d", "99999999999999999999s"] {
-            assert_eq!(parse(text), Err(Wrong::Malformed), "{text:?}");
+            assert_eq!(parse(text), Err(DurationError::Malformed), "{text:?}");
         }
     }
 }

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::render::{self, Tone, Width, tone};
+use crate::render::{self, TerminalWidth, TextStyle, tone};
 
 /// The category of an error. These names appear in members' error responses and in the JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum CliErrorKind {
     Failed,
     Usage,
     NoQuorum,
@@ -18,15 +18,15 @@ pub enum Kind {
     Unreachable,
 }
 
-impl Kind {
+impl CliErrorKind {
     /// The exit code, as docs/VIPCTL.md lists it.
     pub fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
-            Kind::Failed => 1,
-            Kind::Usage => 2,
-            Kind::NoQuorum => 3,
-            Kind::Refused => 4,
-            Kind::Unreachable => 5,
+            CliErrorKind::Failed => 1,
+            CliErrorKind::Usage => 2,
+            CliErrorKind::NoQuorum => 3,
+            CliErrorKind::Refused => 4,
+            CliErrorKind::Unreachable => 5,
         })
     }
 }
@@ -34,36 +34,37 @@ impl Kind {
 /// An error as vipctl reports it: its kind, its cause and the next step.
 #[derive(Clone, Debug, Serialize, thiserror::Error)]
 #[error("{cause}")]
-pub struct Error {
-    pub kind: Kind,
+pub struct CliError {
+    pub kind: CliErrorKind,
     pub cause: String,
     pub next: String,
 }
 
 #[derive(Serialize)]
-struct Envelope<'a> {
-    error: &'a Error,
+struct ErrorOutput<'a> {
+    error: &'a CliError,
 }
 
-impl Error {
-    pub fn new(kind: Kind, cause: impl Into<String>, next: impl Into<String>) -> Self {
+impl CliError {
+    pub fn new(kind: CliErrorKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
         Self { kind, cause: cause.into(), next: next.into() }
     }
 
     /// An error that no input should be able to cause.
     pub fn bug(cause: impl Display) -> Self {
-        Self::new(Kind::Failed, cause.to_string(), "report this, it is a bug of vipctl")
+        Self::new(CliErrorKind::Failed, cause.to_string(), "report this, it is a bug of vipctl")
     }
 
     /// Formats the cause and the suggested next step as human-readable text.
-    pub fn in_words(&self, width: Width) -> String {
-        let cause = width.paragraph(&format!("{} ", tone(Tone::Bad, "error:")), &render::clean(&self.cause));
-        cause + &width.paragraph(&format!("{} ", tone(Tone::Bold, "next:")), &render::clean(&self.next))
+    pub fn in_words(&self, width: TerminalWidth) -> String {
+        let cause =
+            width.paragraph(&format!("{} ", tone(TextStyle::Bad, "error:")), &render::clean(&self.cause));
+        cause + &width.paragraph(&format!("{} ", tone(TextStyle::Bold, "next:")), &render::clean(&self.next))
     }
 
     /// Formats the error as one line of JSON.
     pub fn as_json(&self) -> String {
-        let json = serde_json::to_string(&Envelope { error: self }).unwrap_or_default();
+        let json = serde_json::to_string(&ErrorOutput { error: self }).unwrap_or_default();
         format!("{json}\n")
     }
 }

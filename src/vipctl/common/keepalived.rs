@@ -1,7 +1,7 @@
 //! Splits a command into words as keepalived does, honouring quotes and backslashes. No shell expansion is performed.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CommandError {
+pub enum CommandSplitError {
     #[error("it names no program")]
     Empty,
     #[error("a quote is not closed")]
@@ -12,7 +12,7 @@ pub enum CommandError {
 
 /// Splits `text` into the program and its arguments. A backslash escapes the next character. Escaping an ASCII letter
 /// or digit is an error.
-pub fn split_command(text: &str) -> Result<Vec<String>, CommandError> {
+pub fn split_command(text: &str) -> Result<Vec<String>, CommandSplitError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -25,7 +25,9 @@ pub fn split_command(text: &str) -> Result<Vec<String>, CommandError> {
                 word.get_or_insert_default();
             }
             (_, '\\') => match characters.next() {
-                Some(letter) if letter.is_ascii_alphanumeric() => return Err(CommandError::Escape(letter)),
+                Some(letter) if letter.is_ascii_alphanumeric() => {
+                    return Err(CommandSplitError::Escape(letter));
+                }
                 next => word.get_or_insert_default().extend(next),
             },
             (None, _) if c.is_whitespace() => words.extend(word.take()),
@@ -33,8 +35,8 @@ pub fn split_command(text: &str) -> Result<Vec<String>, CommandError> {
         }
     }
     if quote.is_some() {
-        return Err(CommandError::OpenQuote);
+        return Err(CommandSplitError::OpenQuote);
     }
     words.extend(word);
-    if words.first().is_none_or(String::is_empty) { Err(CommandError::Empty) } else { Ok(words) }
+    if words.first().is_none_or(String::is_empty) { Err(CommandSplitError::Empty) } else { Ok(words) }
 }

@@ -5,21 +5,25 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use crate::error::{Error, Kind};
+use crate::error::{CliError, CliErrorKind};
 
 /// Returns the error to report when `path` already exists.
-pub fn exists(path: &Path) -> Error {
+pub fn exists(path: &Path) -> CliError {
     let cause = format!("{} is there already, and nothing is ever written over", path.display());
-    Error::new(Kind::Refused, cause, "move it away, or name another place")
+    CliError::new(CliErrorKind::Refused, cause, "move it away, or name another place")
 }
 
 /// Creates a new file. Fails if `path` already exists.
-pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), Error> {
+pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), CliError> {
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::AlreadyExists => exists(path),
         _ => {
             let cause = format!("{} cannot be written: {error}", path.display());
-            Error::new(Kind::Failed, cause, "make the directory, and room on its disk, or name another place")
+            CliError::new(
+                CliErrorKind::Failed,
+                cause,
+                "make the directory, and room on its disk, or name another place",
+            )
         }
     };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(failed)?;
@@ -30,11 +34,11 @@ pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), E
 }
 
 /// Atomically creates or replaces the file at `path`. On failure, any existing file is left intact.
-pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
+pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), CliError> {
     vipd_config::file::replace_for(path, bytes, mode, group).map_err(|error| {
         let cause = format!("{} cannot be written: {error}", path.display());
-        Error::new(
-            Kind::Failed,
+        CliError::new(
+            CliErrorKind::Failed,
             cause,
             "check that the disk has free space and that you can write to the directory",
         )

@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 use tokio::sync::Notify;
 
-use crate::error::Error;
+use crate::error::CliError;
 
 static WRITE_FAILED: Notify = Notify::const_new();
 
@@ -22,7 +22,9 @@ pub(crate) fn note_gone() {
 }
 
 /// Runs `command` until it completes or the reader closes standard output. A closed pipe counts as success.
-pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) -> Result<ExitCode, Error> {
+pub async fn while_read(
+    command: impl Future<Output = Result<ExitCode, CliError>>,
+) -> Result<ExitCode, CliError> {
     tokio::select! {
         ended = command => ended,
         () = WRITE_FAILED.notified() => Ok(ExitCode::SUCCESS),

@@ -21,13 +21,13 @@ const SSH_FAILED: i32 = 255;
 const SIGNS_OF_DOWN: [&str; 5] =
     ["timed out", "No route to host", "Connection refused", "Network is unreachable", "Host is down"];
 
-/// The advice for [`NoLogin::Denied`], and for [`NoLogin::Down`] if no host answers at all.
+/// The advice for [`SshError::Denied`], and for [`SshError::Down`] if no host answers at all.
 pub const SET_SSH: &str =
     "for another user, a key or a jump host, set SSH, as in SSH='ssh -l ec2-user -J bastion'";
 
 /// A host that has accepted a login without a terminal.
 #[derive(Clone, Debug)]
-pub struct Remote {
+pub struct SshHost {
     /// Text for a shell.
     ssh: String,
     address: String,
@@ -35,7 +35,7 @@ pub struct Remote {
 
 /// ssh itself has failed. Each variant has ssh's message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoLogin {
+pub enum SshError {
     #[error("ssh gets no answer: {0}")]
     Down(String),
     /// The host may well be up: the user, the key, the host's key or the jump host is wrong.
@@ -48,16 +48,16 @@ pub enum NoLogin {
 
 /// The result of a command that has run.
 #[derive(Debug)]
-pub struct Reply {
+pub struct SshCommandResult {
     /// `None` if a signal has ended ssh.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Remote {
+impl SshHost {
     /// Logs in with the command in `SSH`, or with `ssh`.
-    pub async fn log_in(address: impl Display) -> Result<Self, NoLogin> {
+    pub async fn log_in(address: impl Display) -> Result<Self, SshError> {
         let Self { ssh, address } = Self::untried(address);
         Self::log_in_with(&ssh, address).await
     }
@@ -69,7 +69,7 @@ impl Remote {
 
     /// A terminal would echo the standard input, which may be a key, and would never pass its end on. ssh opens one under
     /// `RequestTTY force`. `-T` is added only then, because `ssh` may be a wrapper that takes no options.
-    async fn log_in_with(ssh: &str, address: impl Display) -> Result<Self, NoLogin> {
+    async fn log_in_with(ssh: &str, address: impl Display) -> Result<Self, SshError> {
         let mut why = String::new();
         for ssh in [ssh.to_owned(), format!("{ssh} -T")] {
             let remote = Self { ssh, address: address.to_string() };
@@ -79,7 +79,7 @@ impl Remote {
                 reply.stderr.lines().rfind(|line| SIGNS_OF_DOWN.iter().any(|sign| line.contains(sign)))
                 && !reply.is_ok()
             {
-                return Err(NoLogin::Down(line.trim().to_owned()));
+                return Err(SshError::Down(line.trim().to_owned()));
             }
             why = reply.complaint().to_owned();
             match reply.code {
@@ -89,16 +89,20 @@ impl Remote {
                 _ => break,
             }
         }
-        Err(NoLogin::Denied(why))
+        Err(SshError::Denied(why))
     }
 
     /// Runs `words` under `sudo`, with `input` as the standard input. No shell interprets a word.
-    pub async fn run(&self, words: &[impl AsRef<str>], input: &[u8]) -> Result<Reply, NoLogin> {
+    pub async fn run(&self, words: &[impl AsRef<str>], input: &[u8]) -> Result<SshCommandResult, SshError> {
         self.call(&with_sudo(words), input, Stdio::piped()).await?.unless_lost()
     }
 
     /// Like [`Self::run`], but the user sees the standard error as it arrives. This is for a command that shows its progress.
-    pub async fn run_aloud(&self, words: &[impl AsRef<str>], input: &[u8]) -> Result<Reply, NoLogin> {
+    pub async fn run_aloud(
+        &self,
+        words: &[impl AsRef<str>],
+        input: &[u8],
+    ) -> Result<SshCommandResult, SshError> {
         self.call(&with_sudo(words), input, Stdio::inherit()).await?.unless_lost()
     }
 
@@ -108,8 +112,13 @@ impl Remote {
     }
 
     /// ssh joins its arguments, and the host's shell splits them again. So the caller quotes each word for that shell.
-    async fn call(&self, quoted: &[impl AsRef<str>], input: &[u8], stderr: Stdio) -> Result<Reply, NoLogin> {
-        let no_shell = |error: std::io::Error| NoLogin::Denied(format!("sh cannot be run: {error}"));
+    async fn call(
+        &self,
+        quoted: &[impl AsRef<str>],
+        input: &[u8],
+        stderr: Stdio,
+    ) -> Result<SshCommandResult, SshError> {
+        let no_shell = |error: std::io::Error| SshError::Denied(format!("sh cannot be run: {error}"));
         let mut child = Command::new("sh")
             .args(["-c", &format!("{} \"$@\"", self.ssh), "ssh", &self.address])
             .args(quoted.iter().map(AsRef::as_ref))
@@ -127,7 +136,7 @@ impl Remote {
             }
         };
         let output = tokio::join!(feed, child.wait_with_output()).1.map_err(no_shell)?;
-        Ok(Reply {
+        Ok(SshCommandResult {
             code: output.status.code(),
             stdout: String::from_utf8_lossy_owned(output.stdout),
             stderr: String::from_utf8_lossy_owned(output.stderr),
@@ -135,7 +144,7 @@ impl Remote {
     }
 }
 
-impl Reply {
+impl SshCommandResult {
     pub fn is_ok(&self) -> bool {
         self.code == Some(0)
     }
@@ -152,12 +161,12 @@ impl Reply {
         at_line_start.find_map(|(_, text)| serde_json::Deserializer::from_str(text).into_iter().next()?.ok())
     }
 
-    fn unless_lost(self) -> Result<Self, NoLogin> {
+    fn unless_lost(self) -> Result<Self, SshError> {
         match self.code {
             Some(SSH_FAILED) if self.complaint().is_empty() => {
-                Err(NoLogin::Lost(format!("it has exited with {SSH_FAILED}")))
+                Err(SshError::Lost(format!("it has exited with {SSH_FAILED}")))
             }
-            Some(SSH_FAILED) => Err(NoLogin::Lost(self.complaint().to_owned())),
+            Some(SSH_FAILED) => Err(SshError::Lost(self.complaint().to_owned())),
             _ => Ok(self),
         }
     }
@@ -189,7 +198,7 @@ mod tests {
 
     #[tokio::test]
     async fn words_stay_text_also_in_the_printed_line() {
-        let remote = Remote::log_in_with(SSH, "10.0.1.10").await.unwrap();
+        let remote = SshHost::log_in_with(SSH, "10.0.1.10").await.unwrap();
         let words = ["printf", "[%s]", "a b", "$(echo c); '\"", "", "*"];
         assert_eq!(remote.run(&words, &[]).await.unwrap().stdout, "[a b][$(echo c); '\"][][*]");
         assert_eq!(output_of(&remote.line(&words)).await, "[a b][$(echo c); '\"][][*]");
@@ -197,44 +206,46 @@ mod tests {
 
     #[tokio::test]
     async fn input_larger_than_a_pipe_arrives_whole() {
-        let remote = Remote::log_in_with(SSH, "10.0.1.10").await.unwrap();
+        let remote = SshHost::log_in_with(SSH, "10.0.1.10").await.unwrap();
         assert_eq!(remote.run(&["cat"], &vec![b'x'; 1 << 20]).await.unwrap().stdout.len(), 1 << 20);
         assert!(remote.run(&["true"], &vec![b'x'; 1 << 20]).await.unwrap().is_ok());
     }
 
     #[tokio::test]
     async fn a_failed_command_is_no_failure_of_ssh() {
-        let remote = Remote::log_in_with(SSH, "10.0.1.10").await.unwrap();
+        let remote = SshHost::log_in_with(SSH, "10.0.1.10").await.unwrap();
         let reply = remote.run(&["sh", "-c", "echo Welcome >&2; echo no >&2; exit 4"], &[]).await.unwrap();
         assert_eq!((reply.code, reply.complaint()), (Some(4), "no"));
-        assert!(matches!(remote.run(&["sh", "-c", "exit 255"], &[]).await, Err(NoLogin::Lost(_))));
+        assert!(matches!(remote.run(&["sh", "-c", "exit 255"], &[]).await, Err(SshError::Lost(_))));
     }
 
     #[tokio::test]
     async fn a_denied_login_differs_from_a_host_that_is_down() {
         let fails = async |message: &str| {
-            Remote::log_in_with(&format!("echo '{message}' >&2; exit 255; :"), "10.0.1.10").await.unwrap_err()
+            SshHost::log_in_with(&format!("echo '{message}' >&2; exit 255; :"), "10.0.1.10")
+                .await
+                .unwrap_err()
         };
-        assert!(matches!(fails("port 22: Connection timed out").await, NoLogin::Down(_)));
+        assert!(matches!(fails("port 22: Connection timed out").await, SshError::Down(_)));
         assert!(matches!(
             fails("connect failed: No route to host\nConnection closed").await,
-            NoLogin::Down(_)
+            SshError::Down(_)
         ));
-        assert!(matches!(fails("Permission denied (publickey).").await, NoLogin::Denied(_)));
+        assert!(matches!(fails("Permission denied (publickey).").await, SshError::Denied(_)));
     }
 
     #[tokio::test]
     async fn a_terminal_is_switched_off_or_refused() {
         let forced = r#"f() { [ "$1" = -T ]; }; f"#;
-        assert!(Remote::log_in_with(forced, "10.0.1.10").await.unwrap().ssh.ends_with(" -T"));
-        let refusal = Remote::log_in_with("false", "10.0.1.10").await.unwrap_err();
+        assert!(SshHost::log_in_with(forced, "10.0.1.10").await.unwrap().ssh.ends_with(" -T"));
+        let refusal = SshHost::log_in_with("false", "10.0.1.10").await.unwrap_err();
         assert!(refusal.to_string().contains("opens a terminal"), "{refusal}");
     }
 
     #[test]
     fn json_is_found_behind_a_greeting() {
         let stdout = "Welcome {user}\n{ motd }\n{\n  \"a\": {\"b\": 1}\n}\nBye\n".to_owned();
-        let reply = Reply { code: Some(0), stdout, stderr: String::new() };
+        let reply = SshCommandResult { code: Some(0), stdout, stderr: String::new() };
         assert_eq!(reply.json(), Some(serde_json::json!({"a": {"b": 1}})));
     }
 }

@@ -14,7 +14,7 @@ use textwrap::{Options, WordSplitter};
 
 /// The meaning of a colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tone {
+pub enum TextStyle {
     Good,
     Warn,
     Bad,
@@ -26,17 +26,17 @@ pub enum Tone {
 // The colour markers are Unicode's invisible operators and variation selectors. They always have zero width, and do not
 // occur in normal text.
 const END: char = '\u{2060}';
-const TONES: [(Tone, char, Style); 6] = [
-    (Tone::Good, '\u{2061}', AnsiColor::Green.on_default()),
-    (Tone::Warn, '\u{2062}', AnsiColor::Yellow.on_default()),
-    (Tone::Bad, '\u{2063}', AnsiColor::Red.on_default().effects(Effects::BOLD)),
-    (Tone::Dim, '\u{2064}', Style::new().effects(Effects::DIMMED)),
-    (Tone::Bold, '\u{fe00}', Style::new().effects(Effects::BOLD)),
-    (Tone::Bar, '\u{fe01}', AnsiColor::Cyan.on_default()),
+const TONES: [(TextStyle, char, Style); 6] = [
+    (TextStyle::Good, '\u{2061}', AnsiColor::Green.on_default()),
+    (TextStyle::Warn, '\u{2062}', AnsiColor::Yellow.on_default()),
+    (TextStyle::Bad, '\u{2063}', AnsiColor::Red.on_default().effects(Effects::BOLD)),
+    (TextStyle::Dim, '\u{2064}', Style::new().effects(Effects::DIMMED)),
+    (TextStyle::Bold, '\u{fe00}', Style::new().effects(Effects::BOLD)),
+    (TextStyle::Bar, '\u{fe01}', AnsiColor::Cyan.on_default()),
 ];
 
 /// Sanitizes `text` with [`clean`], and marks it to be printed in the style of `tone`.
-pub fn tone(tone: Tone, text: &str) -> String {
+pub fn tone(tone: TextStyle, text: &str) -> String {
     let text = clean(text);
     let mark = TONES.iter().find(|(t, _, _)| *t == tone).map(|(_, mark, _)| *mark);
     match mark {
@@ -60,12 +60,12 @@ pub fn dash(text: &str) -> String {
 /// The terminal's width in columns, used to wrap text. Piped output is not wrapped, because scripts read it line by
 /// line.
 #[derive(Clone, Copy, Debug)]
-pub struct Width(Option<usize>);
+pub struct TerminalWidth(Option<usize>);
 
 /// The shell's line continuation. It is appended where a command is wrapped, so that the command can still be pasted.
 const CONTINUED: &str = " \\";
 
-impl Width {
+impl TerminalWidth {
     pub fn of(stream: impl AsFd) -> Self {
         let size = rustix::termios::tcgetwinsize(stream).ok();
         Self(size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0))
@@ -108,12 +108,12 @@ impl Width {
     }
 
     /// Like [`table`], but wraps the text in the last column to fit the terminal.
-    pub fn table(self, columns: &[Column], mut rows: Vec<Vec<String>>) -> String {
-        let Some((Column(head, _), others)) = columns.split_last() else { return String::new() };
+    pub fn table(self, columns: &[TableColumn], mut rows: Vec<Vec<String>>) -> String {
+        let Some((TableColumn(head, _), others)) = columns.split_last() else { return String::new() };
         let texts: Vec<String> = rows.iter_mut().map(|row| row.pop().unwrap_or_default()).collect();
         let start = table(others, rows);
         let start_width = start.lines().map(display_width).max().unwrap_or_default() + 2;
-        let lines = start.lines().zip(std::iter::once(tone(Tone::Dim, head)).chain(texts));
+        let lines = start.lines().zip(std::iter::once(tone(TextStyle::Dim, head)).chain(texts));
         let padded = |line: &str| format!("{line}{}", " ".repeat(start_width - display_width(line)));
         lines.map(|(line, text)| self.paragraph(&padded(line), &text)).collect()
     }
@@ -124,7 +124,7 @@ pub const LINE_MAX: usize = 500;
 
 /// Wraps the lines of `page` that are longer than [`LINE_MAX`]. The first word of such a line counts as its lead.
 pub fn wrap_long_lines(page: &str) -> String {
-    let width = Width(Some(LINE_MAX));
+    let width = TerminalWidth(Some(LINE_MAX));
     let wrap = |line: &str| {
         if width.fits(line) {
             return format!("{line}\n");
@@ -136,9 +136,9 @@ pub fn wrap_long_lines(page: &str) -> String {
 }
 
 /// A column's heading and its alignment.
-pub struct Column(Cow<'static, str>, CellAlignment);
+pub struct TableColumn(Cow<'static, str>, CellAlignment);
 
-impl Column {
+impl TableColumn {
     pub const fn left(head: &'static str) -> Self {
         Self(Cow::Borrowed(head), CellAlignment::Left)
     }
@@ -154,12 +154,12 @@ impl Column {
 }
 
 /// Formats a borderless table with two spaces between columns. The result ends in a newline.
-pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub fn table(columns: &[TableColumn], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
-    table.set_header(columns.iter().map(|Column(head, _)| tone(Tone::Dim, head)));
+    table.set_header(columns.iter().map(|TableColumn(head, _)| tone(TextStyle::Dim, head)));
     table.add_rows(rows);
-    for (drawn, Column(_, side)) in table.column_iter_mut().zip(columns) {
+    for (drawn, TableColumn(_, side)) in table.column_iter_mut().zip(columns) {
         drawn.set_padding((0, 2));
         drawn.set_cell_alignment(*side);
     }
@@ -168,7 +168,7 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
 
 /// Formats `text` as a warning, with a final newline.
 pub fn warning(text: &str) -> String {
-    format!("{} {}\n", tone(Tone::Warn, "warning:"), clean(text))
+    format!("{} {}\n", tone(TextStyle::Warn, "warning:"), clean(text))
 }
 
 /// Joins `values` with spaces.
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn colour_does_not_shift_columns() {
-        let columns = [Column::left("A"), Column::right("N")];
+        let columns = [TableColumn::left("A"), TableColumn::right("N")];
         let rows = |word: String| vec![vec![word, "7".into()], vec!["longest".into(), "12".into()]];
         let plain = paint(&table(&columns, rows("x".into())), ColorChoice::Never);
-        let toned = paint(&table(&columns, rows(tone(Tone::Bad, "x"))), ColorChoice::Never);
+        let toned = paint(&table(&columns, rows(tone(TextStyle::Bad, "x"))), ColorChoice::Never);
         assert_eq!(plain, toned);
         assert_eq!(plain, "A         N\nx         7\nlongest  12\n");
     }
@@ -218,7 +218,8 @@ mod tests {
     #[test]
     fn a_wrapped_command_can_be_pasted() {
         let text = "run aws ec2 create-route --route-table-id rtb-0a --network-interface-id eni-0a on any of the hosts";
-        let wrapped = Width(Some(40)).paragraph(&format!("{} ", tone(Tone::Bold, "next:")), text);
+        let wrapped =
+            TerminalWidth(Some(40)).paragraph(&format!("{} ", tone(TextStyle::Bold, "next:")), text);
         let expected = [
             "next: run aws ec2 create-route \\",
             "      --route-table-id rtb-0a \\",
@@ -226,7 +227,7 @@ mod tests {
             "      any of the hosts",
         ];
         assert_eq!(paint(&wrapped, ColorChoice::Never).lines().collect::<Vec<_>>(), expected);
-        assert_eq!(Width(None).paragraph("next: ", text), format!("next: {text}\n"));
+        assert_eq!(TerminalWidth(None).paragraph("next: ", text), format!("next: {text}\n"));
     }
 
     #[test]
@@ -239,7 +240,7 @@ mod tests {
 
     #[test]
     fn colours_follow_the_colour_choice() {
-        let text = tone(Tone::Good, "steady");
+        let text = tone(TextStyle::Good, "steady");
         assert_eq!(paint(&text, ColorChoice::Never), "steady");
         assert_eq!(paint(&text, ColorChoice::Always), "\x1b[32msteady\x1b[0m");
     }

@@ -2,19 +2,19 @@
 //! the report with a reason. Until then the line is *open*.
 //!
 //! Input is listed in the report by default, so an overlooked keyword is never lost silently. Code that writes a value
-//! to `vipd.toml` calls [`Account::take`]. At the end, [`Account::close`] lists every line, statement and word that was
+//! to `vipd.toml` calls [`ConversionTracker::take`]. At the end, [`ConversionTracker::close`] lists every line, statement and word that was
 //! not taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::blocks::Statement;
-use crate::line::{Line, Place};
+use crate::blocks::KeepalivedStatement;
+use crate::line::{KeepalivedLine, SourceLocation};
 use crate::reasons;
 
 /// An entry in the report: a part of the input that could not be converted exactly, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LeftOut {
-    pub at: Place,
+pub(crate) struct UnconvertedInput {
+    pub at: SourceLocation,
     /// The last line that this entry covers. Equals `at.line` unless the entry is a block.
     pub last_line: usize,
     pub what: String,
@@ -22,37 +22,37 @@ pub(crate) struct LeftOut {
 }
 
 #[derive(Default)]
-pub(crate) struct Account {
+pub(crate) struct ConversionTracker {
     /// The lines that have not yet been converted or reported. Each value is the line's label for the report.
-    open: BTreeMap<Place, String>,
+    open: BTreeMap<SourceLocation, String>,
     /// Maps the id of each converted statement to the number of words that the conversion used.
     taken: BTreeMap<usize, usize>,
     /// The ids of the statements that the report lists as entirely unconverted.
     listed: BTreeSet<usize>,
-    left_out: Vec<LeftOut>,
+    left_out: Vec<UnconvertedInput>,
 }
 
-impl Account {
+impl ConversionTracker {
     /// Starts tracking an input line. A line with only braces is skipped, because it is accounted for with its block.
-    pub(crate) fn open(&mut self, line: &Line) {
+    pub(crate) fn open(&mut self, line: &KeepalivedLine) {
         if line.text.contains(|c: char| !c.is_whitespace() && c != '{' && c != '}') {
             self.open.insert(line.at.clone(), line.name());
         }
     }
 
     /// Marks a line as converted. Call this directly for a line that is not a statement, such as an `include`.
-    pub(crate) fn take_line(&mut self, at: &Place) {
+    pub(crate) fn take_line(&mut self, at: &SourceLocation) {
         self.open.remove(at);
     }
 
     /// Marks the start of `statement` as converted. `words` is the number of words that were used. Nested statements
     /// must be marked separately.
-    pub(crate) fn take(&mut self, statement: &Statement, words: usize) {
+    pub(crate) fn take(&mut self, statement: &KeepalivedStatement, words: usize) {
         self.taken.insert(statement.id, words);
     }
 
     /// Reports `statement` as unconverted, including its block.
-    pub(crate) fn leave_out(&mut self, statement: &Statement, why: &str) {
+    pub(crate) fn leave_out(&mut self, statement: &KeepalivedStatement, why: &str) {
         self.listed.insert(statement.id);
         self.list(&statement.at, statement.last_line, statement.shown(), why);
         self.leave_out_included(statement, why);
@@ -60,7 +60,7 @@ impl Account {
 
     /// Reports the statements that `block` includes from other files. They need their own entries, because the block's
     /// line range does not cover them.
-    fn leave_out_included(&mut self, block: &Statement, why: &str) {
+    fn leave_out_included(&mut self, block: &KeepalivedStatement, why: &str) {
         for inner in block.inside() {
             if inner.at.file == block.at.file && inner.last_line <= block.last_line {
                 self.leave_out_included(inner, why);
@@ -72,16 +72,16 @@ impl Account {
 
     /// Adds a note about `statement` to the report. Use this if the conversion drops part of the statement or changes
     /// its meaning. This does not mark the statement as handled.
-    pub(crate) fn remark(&mut self, statement: &Statement, what: impl Into<String>, why: &str) {
+    pub(crate) fn remark(&mut self, statement: &KeepalivedStatement, what: impl Into<String>, why: &str) {
         self.list(&statement.at, statement.at.line, what.into(), why);
     }
 
     /// Adds a report entry for the lines from `at` to `last_line`.
-    pub(crate) fn list(&mut self, at: &Place, last_line: usize, what: String, why: &str) {
+    pub(crate) fn list(&mut self, at: &SourceLocation, last_line: usize, what: String, why: &str) {
         for line in at.line..=last_line {
-            self.open.remove(&Place { line, ..at.clone() });
+            self.open.remove(&SourceLocation { line, ..at.clone() });
         }
-        self.left_out.push(LeftOut { at: at.clone(), last_line, what, why: why.to_owned() });
+        self.left_out.push(UnconvertedInput { at: at.clone(), last_line, what, why: why.to_owned() });
     }
 
     /// Returns the value of `keyword` in `block`, and the statement that sets it. The caller must mark that statement
@@ -89,11 +89,11 @@ impl Account {
     /// are reported as unconverted. If `parse` rejects a statement, the report gives `invalid` as the reason.
     pub(crate) fn setting<'a, T>(
         &mut self,
-        block: &'a Statement,
+        block: &'a KeepalivedStatement,
         keyword: &str,
         invalid: &str,
-        parse: impl Fn(&'a Statement) -> Option<T>,
-    ) -> Option<(T, &'a Statement)> {
+        parse: impl Fn(&'a KeepalivedStatement) -> Option<T>,
+    ) -> Option<(T, &'a KeepalivedStatement)> {
         let mut found = None;
         for statement in block.all(&[keyword]) {
             let Some(value) = parse(statement) else {
@@ -108,7 +108,7 @@ impl Account {
     }
 
     /// Reports all input that has not been handled yet. Returns all report entries, sorted by source location.
-    pub(crate) fn close(mut self, statements: &[Statement]) -> Vec<LeftOut> {
+    pub(crate) fn close(mut self, statements: &[KeepalivedStatement]) -> Vec<UnconvertedInput> {
         self.close_block(None, statements);
         for (at, name) in std::mem::take(&mut self.open) {
             self.list(&at, at.line, name, reasons::NO_EFFECT);
@@ -121,7 +121,7 @@ impl Account {
         all
     }
 
-    fn close_block(&mut self, parent: Option<&str>, statements: &[Statement]) {
+    fn close_block(&mut self, parent: Option<&str>, statements: &[KeepalivedStatement]) {
         for statement in statements {
             if self.listed.contains(&statement.id) {
                 continue;

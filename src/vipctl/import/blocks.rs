@@ -1,6 +1,6 @@
 //! Parses lines into a tree of statements. Each statement is a list of words, optionally followed by a block in braces.
 
-use crate::line::{Line, Place};
+use crate::line::{KeepalivedLine, SourceLocation};
 
 /// The maximum nesting depth of blocks. keepalived's own syntax needs at most four levels.
 const DEPTH_MAX: usize = 16;
@@ -10,17 +10,17 @@ const SECRETS: [&str; 2] = ["auth_pass", "key"];
 
 /// A keyword with its arguments, or an entry of a list.
 #[derive(Debug)]
-pub(crate) struct Statement {
+pub(crate) struct KeepalivedStatement {
     /// A unique id. The line number would not be unique, because one line may hold several statements.
     pub id: usize,
-    pub at: Place,
+    pub at: SourceLocation,
     /// The line of the closing brace, or `at.line` if the statement has no block.
     pub last_line: usize,
     pub words: Vec<String>,
-    block: Option<Vec<Statement>>,
+    block: Option<Vec<KeepalivedStatement>>,
 }
 
-impl Statement {
+impl KeepalivedStatement {
     pub(crate) fn keyword(&self) -> &str {
         self.word(0)
     }
@@ -35,12 +35,12 @@ impl Statement {
     }
 
     /// Returns the statements in this statement's block.
-    pub(crate) fn inside(&self) -> &[Statement] {
+    pub(crate) fn inside(&self) -> &[KeepalivedStatement] {
         self.block.as_deref().unwrap_or_default()
     }
 
     /// Returns the statements in this statement's block that start with one of `keywords`.
-    pub(crate) fn all(&self, keywords: &[&str]) -> Vec<&Statement> {
+    pub(crate) fn all(&self, keywords: &[&str]) -> Vec<&KeepalivedStatement> {
         self.inside().iter().filter(|inner| keywords.contains(&inner.keyword())).collect()
     }
 
@@ -53,69 +53,69 @@ impl Statement {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BlockError {
+pub(crate) enum KeepalivedSyntaxError {
     #[error("{0}: the block that begins here is not closed")]
-    Open(Place),
+    Open(SourceLocation),
     #[error("{0}: this }} closes nothing")]
-    Stray(Place),
+    Stray(SourceLocation),
     #[error("{0}: no keyword comes before this {{")]
-    NoKeyword(Place),
+    NoKeyword(SourceLocation),
     #[error("{0}: blocks are nested more deeply than in any configuration of keepalived")]
-    TooDeep(Place),
+    TooDeep(SourceLocation),
 }
 
-enum Token {
+enum KeepalivedToken {
     Word(String),
     Open,
     Close,
 }
 
 /// Parses a whole configuration.
-pub(crate) fn parse(lines: &[Line]) -> Result<Vec<Statement>, BlockError> {
-    let mut parser = Parser::default();
+pub(crate) fn parse(lines: &[KeepalivedLine]) -> Result<Vec<KeepalivedStatement>, KeepalivedSyntaxError> {
+    let mut parser = KeepalivedParser::default();
     for line in lines {
         for token in tokens(&line.text) {
             match token {
-                Token::Word(word) => parser.words.push(word),
-                Token::Open => parser.open(&line.at)?,
-                Token::Close => parser.close(&line.at)?,
+                KeepalivedToken::Word(word) => parser.words.push(word),
+                KeepalivedToken::Open => parser.open(&line.at)?,
+                KeepalivedToken::Close => parser.close(&line.at)?,
             }
         }
         parser.end_statement(&line.at);
     }
     match parser.outer.first() {
-        Some((_, owner)) => Err(BlockError::Open(owner.at.clone())),
+        Some((_, owner)) => Err(KeepalivedSyntaxError::Open(owner.at.clone())),
         None => Ok(parser.statements),
     }
 }
 
 #[derive(Default)]
-struct Parser {
+struct KeepalivedParser {
     /// The stack of open blocks, outermost first. Each entry holds the statements that precede the block, and the
     /// statement that opens it.
-    outer: Vec<(Vec<Statement>, Statement)>,
+    outer: Vec<(Vec<KeepalivedStatement>, KeepalivedStatement)>,
     /// The statements of the innermost open block.
-    statements: Vec<Statement>,
+    statements: Vec<KeepalivedStatement>,
     words: Vec<String>,
     next_id: usize,
 }
 
-impl Parser {
-    fn open(&mut self, at: &Place) -> Result<(), BlockError> {
+impl KeepalivedParser {
+    fn open(&mut self, at: &SourceLocation) -> Result<(), KeepalivedSyntaxError> {
         self.end_statement(at);
         if self.outer.len() >= DEPTH_MAX {
-            return Err(BlockError::TooDeep(at.clone()));
+            return Err(KeepalivedSyntaxError::TooDeep(at.clone()));
         }
         // Attach the block to the most recent statement, which may be on an earlier line than the opening brace.
         let owner = self.statements.pop_if(|statement| statement.block.is_none());
-        let owner = owner.ok_or_else(|| BlockError::NoKeyword(at.clone()))?;
+        let owner = owner.ok_or_else(|| KeepalivedSyntaxError::NoKeyword(at.clone()))?;
         self.outer.push((std::mem::take(&mut self.statements), owner));
         Ok(())
     }
 
-    fn close(&mut self, at: &Place) -> Result<(), BlockError> {
+    fn close(&mut self, at: &SourceLocation) -> Result<(), KeepalivedSyntaxError> {
         self.end_statement(at);
-        let (before, mut owner) = self.outer.pop().ok_or_else(|| BlockError::Stray(at.clone()))?;
+        let (before, mut owner) = self.outer.pop().ok_or_else(|| KeepalivedSyntaxError::Stray(at.clone()))?;
         owner.block = Some(std::mem::replace(&mut self.statements, before));
         if at.file == owner.at.file {
             owner.last_line = owner.last_line.max(at.line);
@@ -124,36 +124,42 @@ impl Parser {
         Ok(())
     }
 
-    fn end_statement(&mut self, at: &Place) {
+    fn end_statement(&mut self, at: &SourceLocation) {
         if self.words.is_empty() {
             return;
         }
         let (id, words) = (self.next_id, std::mem::take(&mut self.words));
         self.next_id += 1;
-        self.statements.push(Statement { id, at: at.clone(), last_line: at.line, words, block: None });
+        self.statements.push(KeepalivedStatement {
+            id,
+            at: at.clone(),
+            last_line: at.line,
+            words,
+            block: None,
+        });
     }
 }
 
 /// Splits `text` into tokens at unquoted white space. A brace at the start or end of a word is a separate token.
-fn tokens(text: &str) -> Vec<Token> {
+fn tokens(text: &str) -> Vec<KeepalivedToken> {
     let mut found = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         // keepalived accepts single quotes around a command, and nowhere else.
-        let is_command = matches!(found.last(), Some(Token::Word(word)) if takes_command(word));
+        let is_command = matches!(found.last(), Some(KeepalivedToken::Word(word)) if takes_command(word));
         let quotes: &[char] = if is_command { &['"', '\''] } else { &['"'] };
         let (written, after) = first_word(rest, quotes);
         rest = after.trim_start();
         if written.contains("${") {
             // These braces are part of an undefined `${NAME}` parameter, so they do not delimit a block.
-            found.push(Token::Word(unquoted(written, quotes)));
+            found.push(KeepalivedToken::Word(unquoted(written, quotes)));
             continue;
         }
         let inner = written.trim_start_matches(['{', '}']);
         let word = inner.trim_end_matches(['{', '}']);
         found.extend(written.strip_suffix(inner).unwrap_or_default().chars().map(brace));
         if !word.is_empty() {
-            found.push(Token::Word(unquoted(word, quotes)));
+            found.push(KeepalivedToken::Word(unquoted(word, quotes)));
         }
         found.extend(inner.strip_prefix(word).unwrap_or_default().chars().map(brace));
     }
@@ -166,18 +172,18 @@ fn takes_command(keyword: &str) -> bool {
 
 /// Splits `text` after its first word. An unterminated quote extends the word to the end of the line.
 fn first_word<'a>(text: &'a str, quotes: &[char]) -> (&'a str, &'a str) {
-    let end = roles(text, quotes).find(|(_, c, role)| *role == Role::Bare && c.is_whitespace());
+    let end = roles(text, quotes).find(|(_, c, role)| *role == QuotingRole::Bare && c.is_whitespace());
     text.split_at(end.map_or(text.len(), |(at, _, _)| at))
 }
 
 /// Removes the quotes from `word`. Backslashes are kept, because keepalived interprets them later, when it splits a
 /// command into arguments.
 fn unquoted(word: &str, quotes: &[char]) -> String {
-    roles(word, quotes).filter(|(_, _, role)| *role != Role::Quote).map(|(_, c, _)| c).collect()
+    roles(word, quotes).filter(|(_, _, role)| *role != QuotingRole::Quote).map(|(_, c, _)| c).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum QuotingRole {
     Bare,
     /// An opening or closing quote.
     Quote,
@@ -186,24 +192,24 @@ pub(crate) enum Role {
 }
 
 /// Returns each character with its position and its role.
-pub(crate) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, Role)> {
+pub(crate) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, QuotingRole)> {
     let (mut open, mut is_escaped) = (None, false);
     text.char_indices().map(move |(at, c)| {
         let role = if is_escaped {
-            Role::Text
+            QuotingRole::Text
         } else if open == Some(c) || (open.is_none() && quotes.contains(&c)) {
             open = open.xor(Some(c));
-            Role::Quote
+            QuotingRole::Quote
         } else if open.is_some() {
-            Role::Text
+            QuotingRole::Text
         } else {
-            Role::Bare
+            QuotingRole::Bare
         };
         is_escaped = c == '\\' && !is_escaped;
         (at, c, role)
     })
 }
 
-fn brace(c: char) -> Token {
-    if c == '{' { Token::Open } else { Token::Close }
+fn brace(c: char) -> KeepalivedToken {
+    if c == '{' { KeepalivedToken::Open } else { KeepalivedToken::Close }
 }

@@ -11,12 +11,12 @@ use vipctl_common::keepalived::split_command;
 use vipctl_common::shell::in_shell;
 use vipd_config::{CHECK_USER, MAX_CHECKS};
 
-use crate::account::Account;
-use crate::blocks::Statement;
-use crate::context::Context;
-use crate::effects::{Effect, Scripts, addresses_in};
+use crate::account::ConversionTracker;
+use crate::blocks::KeepalivedStatement;
+use crate::context::ImportContext;
+use crate::effects::{ScannedScripts, ScriptSideEffect, addresses_in};
 use crate::instances::entries;
-use crate::probe::{self, Probe, Target};
+use crate::probe::{self, CheckEndpoint, RecognizedCheck};
 use crate::{command, trackers};
 
 /// The valid ranges for durations and counts in `[health.checks.NAME]`, and the maximum duration in `[health]`.
@@ -33,7 +33,8 @@ const INTERVAL_MS: u64 = 1000;
 
 /// The timings for checks that replace keepalived's process and file trackers. Those trackers never time out, so the
 /// timeout here is generous enough for a busy host.
-const TRACKER: Timings = Timings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
+const TRACKER: ImportedCheckTimings =
+    ImportedCheckTimings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
 
 const SOCKET: &str = "health.haproxy_socket takes its place. It also notices an HAProxy that serves nothing, unless you \
                       set health.haproxy_serving = false. If [health] has the timings of an HTTP or TCP check, the \
@@ -43,16 +44,16 @@ const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove th
 
 /// The settings for a cluster's `[health]` table, except `haproxy_socket`.
 #[derive(Default)]
-pub(crate) struct Health {
+pub(crate) struct ImportedHealthChecks {
     pub http: Option<String>,
     pub tcp: Vec<String>,
     /// The timings shared by the `http` and `tcp` checks.
-    pub timings: Option<Timings>,
-    pub external: Vec<External>,
+    pub timings: Option<ImportedCheckTimings>,
+    pub external: Vec<ImportedExternalCheck>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Timings {
+pub(crate) struct ImportedCheckTimings {
     pub interval_ms: u64,
     pub timeout_ms: u64,
     pub fall: u64,
@@ -60,50 +61,55 @@ pub(crate) struct Timings {
 }
 
 /// An external check, written as a `[health.checks.NAME]` table.
-pub(crate) struct External {
+pub(crate) struct ImportedExternalCheck {
     pub name: String,
     /// The command for `/bin/sh`, as a single line of printable characters.
     pub command: String,
-    pub timings: Timings,
+    pub timings: ImportedCheckTimings,
     /// Set if the command needs privileges that its unit does not have. The value explains the problem, and what to do.
     pub obstacle: Option<String>,
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum KeepalivedTrackerKind {
     Script,
     Process,
     File,
 }
 
 /// For each kind of tracker: the keyword that references it, and the keywords that define it.
-const KINDS: [(Kind, &str, &[&str]); 3] = [
-    (Kind::Script, "track_script", &["vrrp_script"]),
-    (Kind::Process, "track_process", &["vrrp_track_process"]),
-    (Kind::File, "track_file", &["track_file", "vrrp_track_file"]),
+const KINDS: [(KeepalivedTrackerKind, &str, &[&str]); 3] = [
+    (KeepalivedTrackerKind::Script, "track_script", &["vrrp_script"]),
+    (KeepalivedTrackerKind::Process, "track_process", &["vrrp_track_process"]),
+    (KeepalivedTrackerKind::File, "track_file", &["track_file", "vrrp_track_file"]),
 ];
 
 /// A script, process or file that the cluster tracks, with its `weight` and `reverse` settings.
 #[derive(Clone, Copy)]
-struct Tracked<'a> {
-    block: &'a Statement,
+struct KeepalivedTracker<'a> {
+    block: &'a KeepalivedStatement,
     weight: i64,
     is_reversed: bool,
 }
 
 /// The reason why a tracked script, process or file is not converted to a check.
-type Refusal = String;
+type UnconvertedReason = String;
 
-struct Converter<'a> {
-    context: &'a Context<'a>,
+struct HealthCheckConverter<'a> {
+    context: &'a ImportContext<'a>,
     prefix: &'a str,
-    account: &'a mut Account,
-    health: Health,
+    account: &'a mut ConversionTracker,
+    health: ImportedHealthChecks,
 }
 
 /// Converts everything that the cluster tracks. The names of its external checks begin with `prefix`.
-pub(crate) fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Health {
-    let mut converter = Converter { context, prefix, account, health: Health::default() };
+pub(crate) fn health(
+    context: &ImportContext<'_>,
+    prefix: &str,
+    account: &mut ConversionTracker,
+) -> ImportedHealthChecks {
+    let mut converter =
+        HealthCheckConverter { context, prefix, account, health: ImportedHealthChecks::default() };
     // Cache the conversions, because several instances of a sync group often track the same block.
     let mut converted = BTreeMap::new();
     for (kind, list, keywords) in KINDS {
@@ -112,7 +118,7 @@ pub(crate) fn health(context: &Context<'_>, prefix: &str, account: &mut Account)
                 let Some(tracked) = converter.tracked(kind, keywords, entry) else { continue };
                 // For a tracked file, include the weight's sign in the cache key, because the generated command depends
                 // on it.
-                let sign = matches!(kind, Kind::File).then_some(tracked.weight.signum());
+                let sign = matches!(kind, KeepalivedTrackerKind::File).then_some(tracked.weight.signum());
                 let key = (tracked.block.id, tracked.is_reversed, sign);
                 if let Err(why) = converted.entry(key).or_insert_with(|| converter.convert(kind, tracked)) {
                     converter.account.leave_out(entry, why);
@@ -123,11 +129,17 @@ pub(crate) fn health(context: &Context<'_>, prefix: &str, account: &mut Account)
     converter.health
 }
 
-impl<'a> Converter<'a> {
+impl<'a> HealthCheckConverter<'a> {
     /// Reads an entry such as `chk_nginx weight 2 reverse`, and finds the block that it names.
-    fn tracked(&mut self, kind: Kind, keywords: &[&str], entry: &Statement) -> Option<Tracked<'a>> {
-        let is_named =
-            |block: &&Statement| keywords.contains(&block.keyword()) && block.word(1) == entry.keyword();
+    fn tracked(
+        &mut self,
+        kind: KeepalivedTrackerKind,
+        keywords: &[&str],
+        entry: &KeepalivedStatement,
+    ) -> Option<KeepalivedTracker<'a>> {
+        let is_named = |block: &&KeepalivedStatement| {
+            keywords.contains(&block.keyword()) && block.word(1) == entry.keyword()
+        };
         let mut blocks = self.context.file.iter().filter(is_named);
         let Some(block) = blocks.next() else {
             self.account.leave_out(entry, &format!("there is no such {}", keywords.join(" or ")));
@@ -136,8 +148,11 @@ impl<'a> Converter<'a> {
         blocks.for_each(|again| self.account.leave_out(again, "an earlier block has the same name"));
         self.account.take(entry, 1);
 
-        let mut tracked =
-            Tracked { block, weight: i64::from(matches!(kind, Kind::File)), is_reversed: false };
+        let mut tracked = KeepalivedTracker {
+            block,
+            weight: i64::from(matches!(kind, KeepalivedTrackerKind::File)),
+            is_reversed: false,
+        };
         let of_entry = (entry.word(1) == "weight").then(|| entry.word(2).parse().ok()).flatten();
         let invalid = "a weight is a whole number";
         if let Some((weight, line)) =
@@ -153,7 +168,13 @@ impl<'a> Converter<'a> {
 
     /// Sets the weight of `tracked`. Also reads an optional `reverse` or `noreverse` at word index `next` of
     /// `statement`.
-    fn weigh(&mut self, tracked: &mut Tracked<'_>, weight: i64, statement: &Statement, next: usize) {
+    fn weigh(
+        &mut self,
+        tracked: &mut KeepalivedTracker<'_>,
+        weight: i64,
+        statement: &KeepalivedStatement,
+        next: usize,
+    ) {
         tracked.weight = weight;
         let has_direction = ["reverse", "noreverse"].contains(&statement.word(next));
         if has_direction {
@@ -168,11 +189,15 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn convert(&mut self, kind: Kind, tracked: Tracked<'_>) -> Result<(), Refusal> {
+    fn convert(
+        &mut self,
+        kind: KeepalivedTrackerKind,
+        tracked: KeepalivedTracker<'_>,
+    ) -> Result<(), UnconvertedReason> {
         let result = match kind {
-            Kind::Script => self.script(tracked),
-            Kind::Process => self.process(tracked),
-            Kind::File => self.file(tracked),
+            KeepalivedTrackerKind::Script => self.script(tracked),
+            KeepalivedTrackerKind::Process => self.process(tracked),
+            KeepalivedTrackerKind::File => self.file(tracked),
         };
         match &result {
             Ok(()) => self.account.take(tracked.block, 2),
@@ -181,16 +206,16 @@ impl<'a> Converter<'a> {
         result
     }
 
-    fn script(&mut self, tracked: Tracked<'_>) -> Result<(), Refusal> {
+    fn script(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
         let line = self.required(tracked.block, "script")?;
         let text = line.word(1);
         let words =
             split_command(text).map_err(|error| format!("vipctl cannot read its command: {error}"))?;
         let probe = match probe::recognize(&words) {
-            Probe::Haproxy if tracked.is_reversed => {
-                Probe::Signal(["pgrep", "-x", "haproxy"].map(String::from).into())
+            RecognizedCheck::Haproxy if tracked.is_reversed => {
+                RecognizedCheck::Signal(["pgrep", "-x", "haproxy"].map(String::from).into())
             }
-            Probe::Haproxy => return Err(SOCKET.to_owned()),
+            RecognizedCheck::Haproxy => return Err(SOCKET.to_owned()),
             probe => probe,
         };
         self.account.take(line, line.words.len());
@@ -201,7 +226,7 @@ impl<'a> Converter<'a> {
         }
         let timings = self.timings(tracked.block);
         let is_built_in = !tracked.is_reversed && self.built_in(&probe, timings)?;
-        let scripts = Scripts::read(line, &words);
+        let scripts = ScannedScripts::read(line, &words);
         self.remark_on_addresses(line, &scripts.text());
         if is_built_in {
             return Ok(());
@@ -210,10 +235,10 @@ impl<'a> Converter<'a> {
         let command = if tracked.is_reversed { format!("! {command}") } else { format!("exec {command}") };
         let user = tracked.block.all(&["user"]).pop().map_or(self.context.script_user(), |user| user.word(1));
         let effects = match probe {
-            Probe::Signal(_) => Vec::new(),
+            RecognizedCheck::Signal(_) => Vec::new(),
             _ => scripts.effects(self.context.vips).into_iter().chain(scripts.privileges()).collect(),
         };
-        let obstacle = effects.iter().find_map(Effect::obstacle);
+        let obstacle = effects.iter().find_map(ScriptSideEffect::obstacle);
         self.external(tracked, line, command, timings, obstacle, &format!(", no longer as {user}{note}"))?;
         if searches_command_lines(text) {
             let why = "it searches command lines, and that of vipctl check contains the check's name: make sure that the \
@@ -228,7 +253,7 @@ impl<'a> Converter<'a> {
 
     /// Warns about each VIP or host address in a check's `text`. With these addresses, a member may end up checking
     /// another host instead of its own.
-    fn remark_on_addresses(&mut self, line: &Statement, text: &str) {
+    fn remark_on_addresses(&mut self, line: &KeepalivedStatement, text: &str) {
         for ip in addresses_in(text) {
             let why = if self.context.vips.contains(&ip) {
                 "this is a VIP: a check that connects to it tests the owner, on every member. Use 127.0.0.1"
@@ -244,15 +269,24 @@ impl<'a> Converter<'a> {
 
     /// Converts a probe into `health.http` or `health.tcp` if its timings can be preserved. Returns whether it was
     /// converted.
-    fn built_in(&mut self, probe: &Probe, timings: Timings) -> Result<bool, Refusal> {
-        let (Probe::Http(_, target) | Probe::Tcp(target)) = probe else { return Ok(false) };
-        let Target { host, port, limit_ms } = target;
+    fn built_in(
+        &mut self,
+        probe: &RecognizedCheck,
+        timings: ImportedCheckTimings,
+    ) -> Result<bool, UnconvertedReason> {
+        let (RecognizedCheck::Http(_, target) | RecognizedCheck::Tcp(target)) = probe else {
+            return Ok(false);
+        };
+        let CheckEndpoint { host, port, limit_ms } = target;
         let ip = host.parse::<IpAddr>().ok();
         if ip.is_some_and(|ip| self.context.vips.contains(&ip)) {
             let why = "it connects to the VIP, so every member would check the owner: use 127.0.0.1, and import again";
             return Err(why.to_owned());
         }
-        let timings = Timings { timeout_ms: timings.timeout_ms.min(limit_ms.unwrap_or(u64::MAX)), ..timings };
+        let timings = ImportedCheckTimings {
+            timeout_ms: timings.timeout_ms.min(limit_ms.unwrap_or(u64::MAX)),
+            ..timings
+        };
         let health = &mut self.health;
         if timings.interval_ms.max(timings.timeout_ms) > BUILT_IN_MAX_MS
             || health.timings.is_some_and(|shared| shared != timings)
@@ -264,16 +298,16 @@ impl<'a> Converter<'a> {
             None => format!("{host}:{port}"),
         };
         match probe {
-            Probe::Http(url, _) if health.http.is_none() => health.http = Some(url.clone()),
-            Probe::Tcp(_) if health.tcp.contains(&address) => {}
-            Probe::Tcp(_) if health.tcp.len() < MAX_CHECKS => health.tcp.push(address),
+            RecognizedCheck::Http(url, _) if health.http.is_none() => health.http = Some(url.clone()),
+            RecognizedCheck::Tcp(_) if health.tcp.contains(&address) => {}
+            RecognizedCheck::Tcp(_) if health.tcp.len() < MAX_CHECKS => health.tcp.push(address),
             _ => return Ok(false),
         }
         health.timings = Some(timings);
         Ok(true)
     }
 
-    fn process(&mut self, tracked: Tracked<'_>) -> Result<(), Refusal> {
+    fn process(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
         let block = tracked.block;
         let line = self.required(block, "process")?;
         let conditions = block.all(&["quorum", "quorum_max", "param_match", "full_command"]);
@@ -285,7 +319,7 @@ impl<'a> Converter<'a> {
         self.external(tracked, line, command, TRACKER, None, ", and looks for the process once a second")
     }
 
-    fn file(&mut self, tracked: Tracked<'_>) -> Result<(), Refusal> {
+    fn file(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
         let line = self.required(tracked.block, "file")?;
         let (command, passes) = trackers::file(line.word(1), tracked.weight, tracked.is_reversed);
         let note = format!(
@@ -298,13 +332,13 @@ impl<'a> Converter<'a> {
     /// "The check runs as the unprivileged user ...".
     fn external(
         &mut self,
-        tracked: Tracked<'_>,
-        line: &Statement,
+        tracked: KeepalivedTracker<'_>,
+        line: &KeepalivedStatement,
         command: String,
-        timings: Timings,
+        timings: ImportedCheckTimings,
         obstacle: Option<String>,
         note: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), UnconvertedReason> {
         if !command::is_printable(&command) {
             return Err(UNPRINTABLE.to_owned());
         }
@@ -319,18 +353,22 @@ impl<'a> Converter<'a> {
              the unprivileged user {CHECK_USER}{note}"
         );
         self.account.leave_out(line, &why);
-        self.health.external.push(External { name, command, timings, obstacle });
+        self.health.external.push(ImportedExternalCheck { name, command, timings, obstacle });
         Ok(())
     }
 
-    fn required<'s>(&mut self, block: &'s Statement, keyword: &str) -> Result<&'s Statement, Refusal> {
-        let has_value = |statement: &Statement| (!statement.word(1).is_empty()).then_some(());
+    fn required<'s>(
+        &mut self,
+        block: &'s KeepalivedStatement,
+        keyword: &str,
+    ) -> Result<&'s KeepalivedStatement, UnconvertedReason> {
+        let has_value = |statement: &KeepalivedStatement| (!statement.word(1).is_empty()).then_some(());
         let found = self.account.setting(block, keyword, "it has no value", has_value);
         found.map(|((), statement)| statement).ok_or_else(|| format!("it names no {keyword}"))
     }
 
     /// Converts a script's timings. As in keepalived, `timeout` defaults to the interval.
-    fn timings(&mut self, block: &Statement) -> Timings {
+    fn timings(&mut self, block: &KeepalivedStatement) -> ImportedCheckTimings {
         let time: fn(&str) -> _ =
             |text| probe::milliseconds(text).map(|ms| if ms == 0 { INTERVAL_MS } else { ms });
         let count: fn(&str) -> _ = |text| text.parse().ok();
@@ -347,7 +385,7 @@ impl<'a> Converter<'a> {
             Some(nearest)
         };
         let interval_ms = number("interval", time, TIME_MS, " ms").unwrap_or(INTERVAL_MS);
-        Timings {
+        ImportedCheckTimings {
             interval_ms,
             timeout_ms: number("timeout", time, TIME_MS, " ms").unwrap_or(interval_ms),
             fall: number("fall", count, COUNT, "").unwrap_or(1),
@@ -378,14 +416,16 @@ fn searches_command_lines(command: &str) -> bool {
 }
 
 /// Returns the command quoted for a shell, and a note for the report if the conversion needs an explanation.
-fn for_shell(probe: &Probe, text: &str, words: &[String]) -> (String, &'static str) {
+fn for_shell(probe: &RecognizedCheck, text: &str, words: &[String]) -> (String, &'static str) {
     match probe {
-        Probe::Signal(pgrep) => (in_shell(pgrep), ". It uses pgrep, because signal 0 needs privileges"),
+        RecognizedCheck::Signal(pgrep) => {
+            (in_shell(pgrep), ". It uses pgrep, because signal 0 needs privileges")
+        }
         _ if command::needs_shell(text) => (
             in_shell(&["/bin/bash", "-c", text]),
             ". It passes the command to a shell, as keepalived 1 did and keepalived 2 does not",
         ),
-        Probe::AnyStatus => {
+        RecognizedCheck::AnyStatus => {
             (in_shell(words), ". curl without -f passes on any status, and health.http does not")
         }
         _ if command::has_shell_characters(text) => (

@@ -2,19 +2,19 @@
 
 use std::net::IpAddr;
 
-use crate::blocks::Statement;
+use crate::blocks::KeepalivedStatement;
 
 /// The context for converting a group's checks and notify scripts.
-pub(crate) struct Context<'a> {
+pub(crate) struct ImportContext<'a> {
     /// The file's top-level statements.
-    pub file: &'a [Statement],
+    pub file: &'a [KeepalivedStatement],
     /// The group's instances, followed by its `vrrp_sync_group`.
-    pub blocks: &'a [&'a Statement],
+    pub blocks: &'a [&'a KeepalivedStatement],
     pub vips: &'a [IpAddr],
     pub hosts: &'a [IpAddr],
 }
 
-impl Context<'_> {
+impl ImportContext<'_> {
     /// Returns keepalived's default user for scripts. A script may override this default.
     pub(crate) fn script_user(&self) -> &str {
         let globals = self.file.iter().filter(|block| block.keyword() == "global_defs");

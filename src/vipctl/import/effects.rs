@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 
-use crate::blocks::Statement;
+use crate::blocks::KeepalivedStatement;
 use vipd_config::CHECK_USER;
 
 /// The maximum size of a script. A larger file is assumed to be a binary or data, and is not scanned.
@@ -48,7 +48,7 @@ const RAW_SOCKET_PROGRAMS: [&str; 10] = [
 /// The addresses and the command-line clients of the instance metadata service.
 const METADATA: [&str; 4] = ["169.254.169.254", "fd00:ec2::254", "ec2metadata", "ec2-metadata"];
 
-pub(crate) enum Effect {
+pub(crate) enum ScriptSideEffect {
     Moves(&'static str),
     /// The script names a network interface, but makes no call that vipctl knows. It probably has another program move the interface.
     NamesInterface,
@@ -69,7 +69,7 @@ pub(crate) enum Effect {
     Unknown(String),
 }
 
-impl Effect {
+impl ScriptSideEffect {
     /// Describes the effect as a verb phrase, such as "moves an Elastic IP".
     pub(crate) fn summary(&self) -> String {
         match self {
@@ -165,7 +165,7 @@ impl Effect {
 }
 
 /// A command, and the scripts that it runs.
-pub(crate) struct Scripts {
+pub(crate) struct ScannedScripts {
     /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped, and continued
     /// lines are joined.
     texts: Vec<(String, String)>,
@@ -173,9 +173,9 @@ pub(crate) struct Scripts {
     pub unread: Vec<String>,
 }
 
-impl Scripts {
+impl ScannedScripts {
     /// Reads the files mentioned in the command in `line`. Then recursively reads any scripts that they run or source.
-    pub(crate) fn read(line: &Statement, words: &[String]) -> Self {
+    pub(crate) fn read(line: &KeepalivedStatement, words: &[String]) -> Self {
         let command = line.words_from(1).join(" ");
         let program = words.first().filter(|path| path.starts_with('/'));
         let mut waiting: VecDeque<String> =
@@ -207,21 +207,23 @@ impl Scripts {
         self.texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n")
     }
 
-    pub(crate) fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
+    pub(crate) fn effects(&self, vips: &[IpAddr]) -> Vec<ScriptSideEffect> {
         let text = self.text();
-        let mut effects =
-            Vec::from_iter(calls(&text, &["associateaddress", "eipalloc"]).then_some(Effect::ElasticIp));
+        let mut effects = Vec::from_iter(
+            calls(&text, &["associateaddress", "eipalloc"]).then_some(ScriptSideEffect::ElasticIp),
+        );
         let moves = MOVES.iter().filter(|(names, _)| calls(&text, names));
-        effects.extend(moves.map(|(_, what)| Effect::Moves(what)));
+        effects.extend(moves.map(|(_, what)| ScriptSideEffect::Moves(what)));
         if self.changes_routes() {
-            effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
+            effects.extend(other_destinations(&text, vips).map(ScriptSideEffect::OtherRoute));
         } else if effects.is_empty() && names_interface(&text) {
-            effects.push(Effect::NamesInterface);
+            effects.push(ScriptSideEffect::NamesInterface);
         }
         let controls_haproxy = controls(&text, "haproxy") || text.split(COMMAND_ENDS).any(runs_haproxy);
-        effects.extend(controls_haproxy.then_some(Effect::ControlsHaproxy));
-        effects.extend(controls(&text, "keepalived").then_some(Effect::ControlsKeepalived));
-        effects.extend(commands(&text).any(|words| sends_signal_0(&words)).then_some(Effect::Signals));
+        effects.extend(controls_haproxy.then_some(ScriptSideEffect::ControlsHaproxy));
+        effects.extend(controls(&text, "keepalived").then_some(ScriptSideEffect::ControlsKeepalived));
+        effects
+            .extend(commands(&text).any(|words| sends_signal_0(&words)).then_some(ScriptSideEffect::Signals));
         effects
     }
 
@@ -236,15 +238,15 @@ impl Scripts {
     }
 
     /// Returns the actions in the scripts that the unit of a check does not allow.
-    pub(crate) fn privileges(&self) -> Vec<Effect> {
+    pub(crate) fn privileges(&self) -> Vec<ScriptSideEffect> {
         // Only this scan skips trailing comments, because its findings keep the imported file from loading. The other
         // scans must not miss a route table or a call behind a `#` that merely looks like a comment.
         let text = self.text().lines().map(without_trailing_comment).collect::<Vec<_>>().join("\n");
         let uses: BTreeSet<&str> = text.lines().flat_map(privileges_in).collect();
         let raw_sockets = RAW_SOCKET_PROGRAMS.into_iter().filter(|program| runs(&text, program));
-        let mut effects: Vec<Effect> = uses.into_iter().map(Effect::NeedsRoot).collect();
-        effects.extend(raw_sockets.map(Effect::NeedsRawSocket));
-        effects.extend(reads_metadata(&text).then_some(Effect::ReadsMetadata));
+        let mut effects: Vec<ScriptSideEffect> = uses.into_iter().map(ScriptSideEffect::NeedsRoot).collect();
+        effects.extend(raw_sockets.map(ScriptSideEffect::NeedsRawSocket));
+        effects.extend(reads_metadata(&text).then_some(ScriptSideEffect::ReadsMetadata));
         effects
     }
 

@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use vipctl_common::keepalived::split_command;
 use vipd_model::AllocationId;
 
-use crate::blocks::Statement;
-use crate::effects::{Scripts, addresses_in, words_of};
+use crate::blocks::KeepalivedStatement;
+use crate::effects::{ScannedScripts, addresses_in, words_of};
 
 /// The keywords of the scripts that run on a transition to MASTER. Other scripts are ignored: if they associate an
 /// Elastic IP, it is not the service's address.
@@ -21,7 +21,7 @@ const CALLS_MAX: usize = 64;
 
 /// How a script identifies an Elastic IP.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum ElasticIp {
+pub(crate) enum ElasticIpReference {
     Allocation(AllocationId),
     Public(Ipv4Addr),
     /// The script determines the address at run time.
@@ -30,22 +30,22 @@ pub(crate) enum ElasticIp {
 
 /// What a cluster's notify scripts do with Elastic IPs.
 #[derive(Default)]
-pub(crate) struct Elastic {
-    pub ips: Vec<ElasticIp>,
+pub(crate) struct ElasticIpUsage {
+    pub ips: Vec<ElasticIpReference>,
     /// The ids of the notify statements whose scripts associate an Elastic IP.
     lines: Vec<usize>,
     changes_routes: bool,
     moves_private_address: bool,
 }
 
-impl Elastic {
-    pub(crate) fn find(blocks: &[&Statement]) -> Self {
+impl ElasticIpUsage {
+    pub(crate) fn find(blocks: &[&KeepalivedStatement]) -> Self {
         let mut found = Self::default();
         // If a block has several scripts for the same event, use only the first, as keepalived does.
         let lines =
             blocks.iter().flat_map(|block| KEYWORDS.map(|keyword| block.all(&[keyword]).first().copied()));
         for line in lines.flatten() {
-            let scripts = Scripts::read(line, &split_command(line.word(1)).unwrap_or_default());
+            let scripts = ScannedScripts::read(line, &split_command(line.word(1)).unwrap_or_default());
             found.changes_routes |= scripts.changes_routes();
             found.moves_private_address |= scripts.moves_private_address();
             for ip in associated(&scripts.text().replace("\\\n", " "), line.word(1)) {
@@ -58,7 +58,7 @@ impl Elastic {
         found
     }
 
-    pub(crate) fn comes_from(&self, line: &Statement) -> bool {
+    pub(crate) fn comes_from(&self, line: &KeepalivedStatement) -> bool {
         self.lines.contains(&line.id)
     }
 
@@ -71,17 +71,17 @@ impl Elastic {
     /// whose scripts move an Elastic IP. In such a cluster, no packet reaches `address` unless a script also changes
     /// routes.
     pub(crate) fn is_placeholder(&self, address: IpAddr) -> bool {
-        let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);
+        let is_public_ip = |ip: &ElasticIpReference| matches!(ip, ElasticIpReference::Public(ip) if IpAddr::V4(*ip) == address);
         !self.ips.is_empty() && (!self.changes_routes || self.ips.iter().any(is_public_ip))
     }
 }
 
 /// Returns the Elastic IPs that the script `text` associates. `arguments` supplies the values of `$1`, `$2` and so on.
-fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
+fn associated(text: &str, arguments: &str) -> Vec<ElasticIpReference> {
     let lines = text.lines().map(|line| line.split(" #").next().unwrap_or(line));
     let commands: Vec<&str> =
         lines.flat_map(|line| line.split([';', '&'])).flat_map(|part| part.split("||")).collect();
-    let variables = Variables::of(&commands, arguments);
+    let variables = ShellVariables::of(&commands, arguments);
     let all_ids = allocations(&commands.join("\n"));
     let mut found = Vec::new();
     for operand in commands.iter().filter_map(|command| operand(command)).take(CALLS_MAX) {
@@ -89,7 +89,9 @@ fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
         // As a last resort, use every allocation id in the text. Variable expansion misses ids in a multi-line list, or
         // in a program that is not a shell script.
         let candidates = [allocations(&values), public_ips(&values), all_ids.clone()];
-        found.extend(candidates.into_iter().find(|ips| !ips.is_empty()).unwrap_or(vec![ElasticIp::Unknown]));
+        found.extend(
+            candidates.into_iter().find(|ips| !ips.is_empty()).unwrap_or(vec![ElasticIpReference::Unknown]),
+        );
     }
     found
 }
@@ -116,29 +118,29 @@ fn operand(command: &str) -> Option<String> {
     Some(value.map_or_else(|| call.join(" "), str::to_owned))
 }
 
-fn allocations(text: &str) -> Vec<ElasticIp> {
+fn allocations(text: &str) -> Vec<ElasticIpReference> {
     // Strip leading hyphens, so that an id is also found in a shell default of the form `${NAME:-VALUE}`.
     let ids = words_of(text, "-").filter_map(|word| word.trim_start_matches('-').parse().ok());
-    ids.collect::<BTreeSet<_>>().into_iter().map(ElasticIp::Allocation).collect()
+    ids.collect::<BTreeSet<_>>().into_iter().map(ElasticIpReference::Allocation).collect()
 }
 
-fn public_ips(text: &str) -> Vec<ElasticIp> {
+fn public_ips(text: &str) -> Vec<ElasticIpReference> {
     let is_local =
         |ip: Ipv4Addr| ip.is_private() || ip.is_link_local() || ip.is_loopback() || ip.is_unspecified();
     let public = addresses_in(text).into_iter().filter_map(|ip| match ip {
-        IpAddr::V4(ip) if !is_local(ip) => Some(ElasticIp::Public(ip)),
+        IpAddr::V4(ip) if !is_local(ip) => Some(ElasticIpReference::Public(ip)),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
     public.collect()
 }
 
 /// All values that a script assigns to each shell variable.
-struct Variables<'a> {
+struct ShellVariables<'a> {
     values: BTreeMap<&'a str, Vec<&'a str>>,
     arguments: &'a str,
 }
 
-impl<'a> Variables<'a> {
+impl<'a> ShellVariables<'a> {
     fn of(commands: &[&'a str], arguments: &'a str) -> Self {
         let mut values = BTreeMap::<_, Vec<_>>::new();
         for command in commands {

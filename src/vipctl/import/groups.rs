@@ -5,14 +5,14 @@ use std::net::IpAddr;
 
 use vipd_config::bundle::METRICS_PORT;
 
-use crate::account::Account;
-use crate::blocks::Statement;
-use crate::checks::{self, Health};
-use crate::context::Context;
-use crate::elastic::{Elastic, ElasticIp};
-use crate::instances::{self, Hosts};
-use crate::line::Place;
-use crate::notify::{self, RouteTables};
+use crate::account::ConversionTracker;
+use crate::blocks::KeepalivedStatement;
+use crate::checks::{self, ImportedHealthChecks};
+use crate::context::ImportContext;
+use crate::elastic::{ElasticIpReference, ElasticIpUsage};
+use crate::instances::{self, VrrpHosts};
+use crate::line::SourceLocation;
+use crate::notify::{self, ImportedRouteTables};
 
 /// The peer port of the first group. The port increases by 10 for each additional group on the host.
 const PORT: u16 = 7400;
@@ -26,23 +26,23 @@ pub(crate) const GROUPS_MAX: usize = 200;
 const NAME_MAX: usize = 21;
 
 /// A vipd group, with the settings that could be derived from keepalived's configuration.
-pub(crate) struct Cluster {
+pub(crate) struct ImportedCluster {
     pub name: String,
     /// The keepalived block that this group was converted from, such as `vrrp_instance VI_1`.
-    pub was: String,
-    pub at: Place,
-    pub home: Home,
-    pub hosts: Hosts,
+    pub origin: String,
+    pub at: SourceLocation,
+    pub layout: ClusterHostLayout,
+    pub hosts: VrrpHosts,
     pub vips: Vec<IpAddr>,
-    pub elastic_ips: Vec<ElasticIp>,
+    pub elastic_ips: Vec<ElasticIpReference>,
     pub priority: Option<u32>,
     pub failback: bool,
-    pub health: Health,
-    pub tables: RouteTables,
+    pub health: ImportedHealthChecks,
+    pub tables: ImportedRouteTables,
 }
 
 /// The directory and the port of a group.
-pub(crate) struct Home {
+pub(crate) struct ClusterHostLayout {
     /// The configuration directory: `/etc/vipd`, or `/etc/vipd/NAME` if the host has several groups.
     pub folder: String,
     pub port: u16,
@@ -52,14 +52,17 @@ pub(crate) struct Home {
 }
 
 /// The blocks that make up one group.
-pub(crate) struct Part<'a> {
-    instances: Vec<&'a Statement>,
+pub(crate) struct VrrpInstanceGroup<'a> {
+    instances: Vec<&'a KeepalivedStatement>,
     /// The `vrrp_sync_group` block, or the `vrrp_instance` block if the instance is not in a sync group.
-    head: &'a Statement,
+    head: &'a KeepalivedStatement,
 }
 
-/// Returns one [`Part`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.
-pub(crate) fn partition<'a>(file: &'a [Statement], account: &mut Account) -> Vec<Part<'a>> {
+/// Returns one [`VrrpInstanceGroup`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.
+pub(crate) fn partition<'a>(
+    file: &'a [KeepalivedStatement],
+    account: &mut ConversionTracker,
+) -> Vec<VrrpInstanceGroup<'a>> {
     let all = |keyword| file.iter().filter(move |block| block.keyword() == keyword);
     // Mark `global_defs` itself as converted, so that the report lists each setting in it with its own reason.
     all("global_defs").for_each(|block| account.take(block, 1));
@@ -80,20 +83,20 @@ pub(crate) fn partition<'a>(file: &'a [Statement], account: &mut Account) -> Vec
             account.leave_out(head, "it has no instance");
         } else {
             account.take(head, 2);
-            parts.push(Part { instances, head });
+            parts.push(VrrpInstanceGroup { instances, head });
         }
     }
-    parts.extend(alone.into_iter().map(|head| Part { instances: vec![head], head }));
+    parts.extend(alone.into_iter().map(|head| VrrpInstanceGroup { instances: vec![head], head }));
     parts.sort_by_key(|part| part.instances.first().map(|instance| instance.at.clone()));
     parts
 }
 
 /// Removes the instances of a sync group from `alone`, and returns them.
 fn synchronized<'a>(
-    group: &Statement,
-    alone: &mut Vec<&'a Statement>,
-    account: &mut Account,
-) -> Vec<&'a Statement> {
+    group: &KeepalivedStatement,
+    alone: &mut Vec<&'a KeepalivedStatement>,
+    account: &mut ConversionTracker,
+) -> Vec<&'a KeepalivedStatement> {
     let mut instances = Vec::new();
     for list in group.all(&["group"]) {
         account.take(list, 1);
@@ -113,31 +116,35 @@ fn synchronized<'a>(
     instances
 }
 
-pub(crate) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) -> Vec<Cluster> {
-    let mut groups: Vec<Cluster> = Vec::new();
-    for (Part { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
+pub(crate) fn convert(
+    parts: &[VrrpInstanceGroup<'_>],
+    file: &[KeepalivedStatement],
+    account: &mut ConversionTracker,
+) -> Vec<ImportedCluster> {
+    let mut groups: Vec<ImportedCluster> = Vec::new();
+    for (VrrpInstanceGroup { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
         let name = unique(head.word(1), &groups);
         let hosts = instances::hosts(instances, account);
         instances::second_interfaces(instances, account);
         let of_others: Vec<_> = groups.iter().flat_map(|group| group.vips.iter().copied()).collect();
         let mut blocks = instances.clone();
         blocks.extend((head.keyword() == "vrrp_sync_group").then_some(head));
-        let elastic = Elastic::find(&blocks);
+        let elastic = ElasticIpUsage::find(&blocks);
         let vips = instances::vips(instances, &hosts, &elastic, &of_others, account);
-        let context = Context { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
+        let context = ImportContext { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
         // Prefix each check with its group's name, because all groups of a host share /etc/vipd/checks.
         let (folder, check_prefix) = match parts.len() {
             1 => ("/etc/vipd".to_owned(), String::new()),
             _ => (format!("/etc/vipd/{name}"), format!("{name}_")),
         };
-        groups.push(Cluster {
-            was: format!("{} {}", head.keyword(), head.word(1)),
+        groups.push(ImportedCluster {
+            origin: format!("{} {}", head.keyword(), head.word(1)),
             at: instances.first().unwrap_or(head).at.clone(),
             priority: instances::priority(instances, &hosts, account),
             failback: instances::failback(instances, account),
             health: checks::health(&context, &check_prefix, account),
             tables: notify::advise(&context, &elastic, &folder, account),
-            home: Home {
+            layout: ClusterHostLayout {
                 folder,
                 port,
                 metrics_port: METRICS_PORT + (port - PORT),
@@ -155,18 +162,18 @@ pub(crate) fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Acco
 
 /// Marks an Elastic IP as unknown if it was found for several groups. Otherwise the groups would compete for it. Such
 /// duplicates occur when several instances share a script that selects the address by instance name.
-fn forget_shared_allocations(groups: &mut [Cluster]) {
-    let all: Vec<ElasticIp> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
+fn forget_shared_allocations(groups: &mut [ImportedCluster]) {
+    let all: Vec<ElasticIpReference> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
     for ip in groups.iter_mut().flat_map(|group| &mut group.elastic_ips) {
         if all.iter().filter(|other| **other == *ip).count() > 1 {
-            *ip = ElasticIp::Unknown;
+            *ip = ElasticIpReference::Unknown;
         }
     }
     groups.iter_mut().for_each(|group| group.elastic_ips.dedup());
 }
 
 /// Makes a name that vipd accepts: lower case letters, digits and hyphens.
-fn unique(title: &str, groups: &[Cluster]) -> String {
+fn unique(title: &str, groups: &[ImportedCluster]) -> String {
     let plain: String =
         title.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
     let plain = plain.trim_matches('-');

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::account::Account;
-use crate::blocks::Statement;
-use crate::elastic::Elastic;
+use crate::account::ConversionTracker;
+use crate::blocks::KeepalivedStatement;
+use crate::elastic::ElasticIpUsage;
 use crate::reasons;
 
 /// The prefix lengths of the smallest subnets that AWS allows. Two addresses with a common prefix of this length must
@@ -25,7 +25,7 @@ const PRIMARY_INTERFACES: [&str; 6] = ["eth0", "ens3", "ens5", "ens34", "enX0", 
 
 /// The hosts of a cluster. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]
-pub(crate) struct Hosts {
+pub(crate) struct VrrpHosts {
     /// This host's address, from `unicast_src_ip`.
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
@@ -34,7 +34,7 @@ pub(crate) struct Hosts {
     pub seen: Vec<IpAddr>,
 }
 
-impl Hosts {
+impl VrrpHosts {
     /// Returns true if the peer list may include this host. Many users copy the same peer list to all hosts.
     pub(crate) fn may_include_own(&self) -> bool {
         self.own.is_none() && self.all.len() > 1
@@ -42,21 +42,21 @@ impl Hosts {
 }
 
 /// An address, and the statement that names it.
-type Named<'a> = (IpAddr, &'a Statement);
+type AddressStatement<'a> = (IpAddr, &'a KeepalivedStatement);
 
-pub(crate) fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
-    let source = |statement: &Statement| address(statement.word(1)).ok().map(|(ip, _)| ip);
+pub(crate) fn hosts(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) -> VrrpHosts {
+    let source = |statement: &KeepalivedStatement| address(statement.word(1)).ok().map(|(ip, _)| ip);
     let invalid = "this is not an address at which other hosts can reach this one";
-    let mut named: Vec<(Option<Named<'_>>, Vec<Named<'_>>)> = Vec::new();
+    let mut named: Vec<(Option<AddressStatement<'_>>, Vec<AddressStatement<'_>>)> = Vec::new();
     for instance in instances {
         let own = account.setting(instance, "unicast_src_ip", invalid, source);
         named.push((own, peers(instance, account)));
     }
-    let ip_of = |own: &Option<Named<'_>>| own.map(|(ip, _)| ip);
+    let ip_of = |own: &Option<AddressStatement<'_>>| own.map(|(ip, _)| ip);
     let own = named.iter().find_map(|(source, _)| ip_of(source));
     // Use only one peer list, because an IPv4 instance and an IPv6 instance may both list the same hosts.
     let list = named.iter().find(|(source, peers)| !peers.is_empty() && ip_of(source) == own);
-    let mut hosts = Hosts { own, ..Hosts::default() };
+    let mut hosts = VrrpHosts { own, ..VrrpHosts::default() };
     hosts.all.extend(list.iter().flat_map(|(_, peers)| peers).map(|(ip, _)| *ip).chain(own));
     hosts.all.sort();
     hosts.all.dedup();
@@ -73,7 +73,10 @@ pub(crate) fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
     hosts
 }
 
-fn peers<'a>(instance: &'a Statement, account: &mut Account) -> Vec<Named<'a>> {
+fn peers<'a>(
+    instance: &'a KeepalivedStatement,
+    account: &mut ConversionTracker,
+) -> Vec<AddressStatement<'a>> {
     let mut peers = Vec::new();
     for entry in entries(instance, &["unicast_peer"], account) {
         match address(entry.keyword()) {
@@ -87,11 +90,11 @@ fn peers<'a>(instance: &'a Statement, account: &mut Account) -> Vec<Named<'a>> {
 /// Converts entries such as `192.168.200.17/24 dev eth1 label eth1:1` to VIPs. `of_others` holds the VIPs of other
 /// groups.
 pub(crate) fn vips(
-    instances: &[&Statement],
-    hosts: &Hosts,
-    elastic: &Elastic,
+    instances: &[&KeepalivedStatement],
+    hosts: &VrrpHosts,
+    elastic: &ElasticIpUsage,
     of_others: &[IpAddr],
-    account: &mut Account,
+    account: &mut ConversionTracker,
 ) -> Vec<IpAddr> {
     let mut vips = Vec::new();
     for instance in instances {
@@ -129,7 +132,7 @@ pub(crate) fn vips(
     vips
 }
 
-fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
+fn take_vip(entry: &KeepalivedStatement, ip: IpAddr, prefix: u32, account: &mut ConversionTracker) {
     if prefix != bits(ip) {
         let why = "vipd adds the VIP as a single address. If this network is a subnet of the VPC, choose a VIP outside \
                    every CIDR of the VPC";
@@ -151,7 +154,7 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
 
 /// Reports each `interface` that may not be the primary one. keepalived puts the VIP there, so the routes probably point
 /// there too.
-pub(crate) fn second_interfaces(instances: &[&Statement], account: &mut Account) {
+pub(crate) fn second_interfaces(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) {
     let named = instances.iter().flat_map(|instance| instance.all(&["interface"]));
     for statement in named.filter(|statement| may_be_second(statement.word(1))) {
         account.leave_out(statement, SECOND_INTERFACE);
@@ -162,7 +165,11 @@ fn may_be_second(interface: &str) -> bool {
     interface != "lo" && !PRIMARY_INTERFACES.contains(&interface)
 }
 
-pub(crate) fn priority(instances: &[&Statement], hosts: &Hosts, account: &mut Account) -> Option<u32> {
+pub(crate) fn priority(
+    instances: &[&KeepalivedStatement],
+    hosts: &VrrpHosts,
+    account: &mut ConversionTracker,
+) -> Option<u32> {
     let mut first = None;
     for instance in instances {
         let invalid = "a priority of keepalived is a number from 1 to 255";
@@ -183,12 +190,12 @@ pub(crate) fn priority(instances: &[&Statement], hosts: &Hosts, account: &mut Ac
     first
 }
 
-fn priority_in(statement: &Statement) -> Option<u32> {
+fn priority_in(statement: &KeepalivedStatement) -> Option<u32> {
     statement.word(1).parse().ok().filter(|priority| (1..=OWNER_PRIORITY).contains(priority))
 }
 
 /// Returns true if any instance takes the VIP back from a host with a lower priority.
-pub(crate) fn failback(instances: &[&Statement], account: &mut Account) -> bool {
+pub(crate) fn failback(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) -> bool {
     let mut yielding = Vec::new();
     for instance in instances {
         let mut statements = instance.all(&["preempt", "nopreempt"]);
@@ -218,7 +225,7 @@ pub(crate) fn failback(instances: &[&Statement], account: &mut Account) -> bool 
     failback
 }
 
-fn always_preempts(instance: &Statement) -> bool {
+fn always_preempts(instance: &KeepalivedStatement) -> bool {
     let priority = instance.all(&["priority"]).into_iter().rev().find_map(priority_in);
     priority == Some(OWNER_PRIORITY) || instance.all(&["state"]).iter().any(|state| state.word(1) == "MASTER")
 }
@@ -226,13 +233,13 @@ fn always_preempts(instance: &Statement) -> bool {
 /// Finds the lists in `block` that start with one of `keywords`, and returns their entries. The caller must mark each
 /// entry as handled in `account`.
 pub(crate) fn entries<'a>(
-    block: &'a Statement,
+    block: &'a KeepalivedStatement,
     keywords: &[&str],
-    account: &mut Account,
-) -> Vec<&'a Statement> {
+    account: &mut ConversionTracker,
+) -> Vec<&'a KeepalivedStatement> {
     let lists = block.all(keywords);
     lists.iter().for_each(|list| account.take(list, 1));
-    lists.into_iter().flat_map(Statement::inside).collect()
+    lists.into_iter().flat_map(KeepalivedStatement::inside).collect()
 }
 
 /// Parses `ADDRESS` or `ADDRESS/PREFIX`. On failure, returns the reason why vipd cannot use the address.

@@ -35,13 +35,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::{create, exists};
 
-use crate::account::{Account, LeftOut};
-use crate::groups::{Cluster, GROUPS_MAX};
-use crate::report::Report;
+use crate::account::{ConversionTracker, UnconvertedInput};
+use crate::groups::{GROUPS_MAX, ImportedCluster};
+use crate::report::ImportOutput;
 
 /// Write a vipd.toml from keepalived's configuration
 ///
@@ -56,7 +56,7 @@ use crate::report::Report;
 Examples:
   vipctl import /etc/keepalived/keepalived.conf
   vipctl import keepalived.conf --dir az-a --config-id az-a")]
-pub struct Arguments {
+pub struct ImportArguments {
     /// keepalived's configuration. Included files are read as well
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -68,9 +68,9 @@ pub struct Arguments {
     config_id: Option<String>,
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub fn run(arguments: &ImportArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let (groups, left_out) = read(arguments)?;
-    let path_of = |cluster: &Cluster| match groups.len() {
+    let path_of = |cluster: &ImportedCluster| match groups.len() {
         1 => arguments.dir.join("vipd.toml"),
         _ => arguments.dir.join(&cluster.name).join("vipd.toml"),
     };
@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     if let Some(path) = groups.iter().map(path_of).find(|path| path.symlink_metadata().is_ok()) {
         return Err(exists(&path));
     }
-    let mut report = Report::new(left_out);
+    let mut report = ImportOutput::new(left_out);
     for (written, cluster) in groups.iter().enumerate() {
         let (path, text) = (path_of(cluster), page::page(cluster));
         make_dir_of(&path).and_then(|()| create(&path, &text, 0o666)).inspect_err(|_| {
@@ -92,15 +92,17 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(arguments: &Arguments) -> Result<(Vec<Cluster>, Vec<LeftOut>), Error> {
-    let wrong = |cause: String| Error::new(Kind::Usage, cause, "name keepalived's main configuration file");
+fn read(arguments: &ImportArguments) -> Result<(Vec<ImportedCluster>, Vec<UnconvertedInput>), CliError> {
+    let wrong = |cause: String| {
+        CliError::new(CliErrorKind::Usage, cause, "name keepalived's main configuration file")
+    };
     let config_id = arguments.config_id.clone().unwrap_or_else(host_name);
-    let mut account = Account::default();
+    let mut account = ConversionTracker::default();
     let lines =
         source::read(&arguments.file, &config_id, &mut account).map_err(|error| wrong(error.to_string()))?;
     let statements = blocks::parse(&lines).map_err(|error| {
         let next = "correct the braces there. If the file is a template, import what is rendered from it";
-        Error::new(Kind::Usage, error.to_string(), next)
+        CliError::new(CliErrorKind::Usage, error.to_string(), next)
     })?;
     let parts = groups::partition(&statements, &mut account);
     if parts.is_empty() {
@@ -110,17 +112,17 @@ fn read(arguments: &Arguments) -> Result<(Vec<Cluster>, Vec<LeftOut>), Error> {
         let cause = format!("{} has {} independent instances", arguments.file.display(), parts.len());
         let next =
             format!("put them into vrrp_sync_groups: a host runs at most {GROUPS_MAX} clusters of vipd");
-        return Err(Error::new(Kind::Usage, cause, next));
+        return Err(CliError::new(CliErrorKind::Usage, cause, next));
     }
     let groups = groups::convert(&parts, &statements, &mut account);
     Ok((groups, account.close(&statements)))
 }
 
-fn make_dir_of(path: &Path) -> Result<(), Error> {
+fn make_dir_of(path: &Path) -> Result<(), CliError> {
     let made = path.parent().map_or(Ok(()), std::fs::create_dir_all);
     made.map_err(|error| {
         let cause = format!("{} cannot be written: {error}", path.display());
-        Error::new(Kind::Failed, cause, "name another place: --dir DIR")
+        CliError::new(CliErrorKind::Failed, cause, "name another place: --dir DIR")
     })
 }
 

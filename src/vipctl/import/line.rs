@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 /// A file and a line in it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Place {
+pub(crate) struct SourceLocation {
     pub file: Rc<str>,
     pub line: usize,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for SourceLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -17,12 +17,12 @@ impl std::fmt::Display for Place {
 
 /// A line that is not empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Line {
-    pub at: Place,
+pub(crate) struct KeepalivedLine {
+    pub at: SourceLocation,
     pub text: String,
 }
 
-impl Line {
+impl KeepalivedLine {
     /// Returns the start of the line as a label for the report. The rest is omitted because it may contain a password.
     pub(crate) fn name(&self) -> String {
         let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };

@@ -3,12 +3,12 @@
 
 use vipctl_common::keepalived::split_command;
 
-use crate::account::Account;
-use crate::blocks::Statement;
+use crate::account::ConversionTracker;
+use crate::blocks::KeepalivedStatement;
 use crate::command;
-use crate::context::Context;
-use crate::effects::{Effect, Scripts};
-use crate::elastic::Elastic;
+use crate::context::ImportContext;
+use crate::effects::{ScannedScripts, ScriptSideEffect};
+use crate::elastic::ElasticIpUsage;
 
 const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify_fault"];
 
@@ -17,7 +17,7 @@ const REPLACED: &str =
 
 /// The route tables mentioned in a cluster's notify scripts.
 #[derive(Default)]
-pub(crate) struct RouteTables {
+pub(crate) struct ImportedRouteTables {
     pub ids: Vec<String>,
     /// The script in which the last entry of `ids` was found.
     pub origin: String,
@@ -26,12 +26,12 @@ pub(crate) struct RouteTables {
 /// Adds advice on each of the cluster's notify scripts to the report. Returns the route tables that the scripts mention.
 /// `folder` is the directory of the cluster's `notify.conf`.
 pub(crate) fn advise(
-    context: &Context<'_>,
-    elastic: &Elastic,
+    context: &ImportContext<'_>,
+    elastic: &ElasticIpUsage,
     folder: &str,
-    account: &mut Account,
-) -> RouteTables {
-    let mut tables = RouteTables::default();
+    account: &mut ConversionTracker,
+) -> ImportedRouteTables {
+    let mut tables = ImportedRouteTables::default();
     let mut followed: Vec<&str> = Vec::new();
     for block in context.blocks {
         let mut in_block = Vec::new();
@@ -43,10 +43,10 @@ pub(crate) fn advise(
             }
             in_block.push(keyword);
             let words = split_command(line.word(1));
-            let scripts = Scripts::read(line, words.as_deref().unwrap_or_default());
+            let scripts = ScannedScripts::read(line, words.as_deref().unwrap_or_default());
             let is_replaced = elastic.comes_from(line);
             let mut effects = scripts.effects(context.vips);
-            effects.retain(|effect| !(is_replaced && matches!(effect, Effect::ElasticIp)));
+            effects.retain(|effect| !(is_replaced && matches!(effect, ScriptSideEffect::ElasticIp)));
             for (id, origin) in scripts.route_tables() {
                 if !tables.ids.contains(&id) {
                     tables.ids.push(id);
@@ -74,7 +74,8 @@ pub(crate) fn advise(
             account.take(line, line.words.len());
             account.remark(line, keyword, &why);
             remark_on_user(line, account);
-            for effect in effects.into_iter().chain(scripts.unread.into_iter().map(Effect::Unknown)) {
+            for effect in effects.into_iter().chain(scripts.unread.into_iter().map(ScriptSideEffect::Unknown))
+            {
                 account.remark(line, format!("{keyword} {}", effect.summary()), &effect.advice());
             }
         }
@@ -83,7 +84,7 @@ pub(crate) fn advise(
 }
 
 /// Returns true if the command is a single AWS CLI call of `action`, such as `replace-route`.
-fn is_one_call(line: &Statement, words: &[String], action: &str) -> bool {
+fn is_one_call(line: &KeepalivedStatement, words: &[String], action: &str) -> bool {
     let is_cli = words.first().is_some_and(|program| program.rsplit('/').next() == Some("aws"));
     let text = line.word(1);
     is_cli && words.iter().any(|word| word == action) && !command::needs_shell(text) && !text.contains(';')
@@ -92,9 +93,9 @@ fn is_one_call(line: &Statement, words: &[String], action: &str) -> bool {
 /// Returns advice on running a notify script under `vipctl follow`. `line` is the notify statement, and `block` is the
 /// enclosing instance or sync group.
 fn follow(
-    context: &Context<'_>,
-    block: &Statement,
-    line: &Statement,
+    context: &ImportContext<'_>,
+    block: &KeepalivedStatement,
+    line: &KeepalivedStatement,
     words: &[String],
     folder: &str,
 ) -> String {
@@ -134,7 +135,7 @@ fn follow(
 
 /// Warns about words that follow the command. Users often intend them as arguments, but keepalived reads them as a user
 /// and a group.
-fn remark_on_user(line: &Statement, account: &mut Account) {
+fn remark_on_user(line: &KeepalivedStatement, account: &mut ConversionTracker) {
     let words = line.words_from(2);
     if !words.is_empty() {
         let why = "keepalived reads the words behind a command as its user and group. To run the script as that user, \

@@ -4,25 +4,25 @@ use std::net::{IpAddr, SocketAddr};
 
 use toml_edit::{Array, Value};
 
-use crate::checks::Timings;
-use crate::elastic::ElasticIp;
-use crate::groups::Cluster;
+use crate::checks::ImportedCheckTimings;
+use crate::elastic::ElasticIpReference;
+use crate::groups::ImportedCluster;
 
 /// The placeholder for a missing value. `vipd --check` rejects it.
 pub(crate) const MARK: &str = "FILL IN";
 
 /// A key, its value and a trailing comment.
-struct Entry(&'static str, Value, String);
+struct TomlEntry(&'static str, Value, String);
 
-fn entry(key: &'static str, value: impl Into<Value>, comment: &str) -> Entry {
-    Entry(key, value.into(), comment.to_owned())
+fn entry(key: &'static str, value: impl Into<Value>, comment: &str) -> TomlEntry {
+    TomlEntry(key, value.into(), comment.to_owned())
 }
 
-pub(crate) fn page(cluster: &Cluster) -> String {
-    let home = &cluster.home;
+pub(crate) fn page(cluster: &ImportedCluster) -> String {
+    let home = &cluster.layout;
     let mut page = format!(
         "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",
-        one_line(&cluster.was),
+        one_line(&cluster.origin),
         one_line(&cluster.at.to_string()),
     );
     table(
@@ -72,26 +72,26 @@ pub(crate) fn page(cluster: &Cluster) -> String {
     page
 }
 
-fn listen(cluster: &Cluster, port: u16) -> Entry {
+fn listen(cluster: &ImportedCluster, port: u16) -> TomlEntry {
     match cluster.hosts.own {
         Some(own) => entry("listen", address(own, port), ""),
         None => entry("listen", MARK, &format!("FILL IN: this host's address and port, as 10.0.1.10:{port}")),
     }
 }
 
-fn members(page: &mut String, cluster: &Cluster) {
-    let (hosts, port) = (&cluster.hosts, cluster.home.port);
+fn members(page: &mut String, cluster: &ImportedCluster) {
+    let (hosts, port) = (&cluster.hosts, cluster.layout.port);
     let own_priority = || cluster.priority.map(|n| entry("priority", i64::from(n), "this host's"));
     // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
     // in keepalived.
     let priority_to_fill = |comment: &str| cluster.priority.map(|_| entry("priority", MARK, comment));
     let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
-    let missing = |what: &str, priority: Option<Entry>| {
+    let missing = |what: &str, priority: Option<TomlEntry>| {
         let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
         let member = [entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)];
         member.into_iter().chain(priority).collect()
     };
-    let mut members: Vec<Vec<Entry>> = Vec::new();
+    let mut members: Vec<Vec<TomlEntry>> = Vec::new();
     for host in &hosts.all {
         let mut member = vec![entry("name", host_name(*host), ""), entry("peer", address(*host, port), "")];
         member.extend(if hosts.own == Some(*host) { own_priority() } else { other_priority() });
@@ -119,7 +119,7 @@ fn members(page: &mut String, cluster: &Cluster) {
     }
 }
 
-fn vips(cluster: &Cluster) -> Entry {
+fn vips(cluster: &ImportedCluster) -> TomlEntry {
     if cluster.vips.is_empty() {
         let comment = "FILL IN: as 192.168.77.10/32, outside every CIDR of the VPC";
         return entry("addresses", Array::from_iter([MARK]), comment);
@@ -128,20 +128,20 @@ fn vips(cluster: &Cluster) -> Entry {
     entry("addresses", Array::from_iter(vips), "they have to be outside every CIDR of the VPC")
 }
 
-fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
+fn elastic_ips(cluster: &ImportedCluster) -> Option<TomlEntry> {
     let (mut values, mut public_ips) = (Vec::new(), String::new());
     for ip in &cluster.elastic_ips {
         values.push(match ip {
-            ElasticIp::Allocation(id) => id.to_string(),
-            ElasticIp::Public(_) | ElasticIp::Unknown => MARK.to_owned(),
+            ElasticIpReference::Allocation(id) => id.to_string(),
+            ElasticIpReference::Public(_) | ElasticIpReference::Unknown => MARK.to_owned(),
         });
-        if let ElasticIp::Public(ip) = ip {
+        if let ElasticIpReference::Public(ip) = ip {
             public_ips.push_str(&format!(" {ip}"));
         }
     }
     let comment = if !public_ips.is_empty() {
         format!("FILL IN: the allocation ids, from aws ec2 describe-addresses --public-ips{public_ips}")
-    } else if cluster.elastic_ips.contains(&ElasticIp::Unknown) {
+    } else if cluster.elastic_ips.contains(&ElasticIpReference::Unknown) {
         "FILL IN: this cluster's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
             .to_owned()
     } else {
@@ -150,7 +150,7 @@ fn elastic_ips(cluster: &Cluster) -> Option<Entry> {
     (!values.is_empty()).then(|| entry("elastic_ips", Array::from_iter(values), &comment))
 }
 
-fn route_tables(cluster: &Cluster) -> Entry {
+fn route_tables(cluster: &ImportedCluster) -> TomlEntry {
     if cluster.tables.ids.is_empty() {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
         return entry("route_tables", Array::from_iter([MARK]), comment);
@@ -161,7 +161,7 @@ fn route_tables(cluster: &Cluster) -> Entry {
     entry("route_tables", Array::from_iter(&cluster.tables.ids), &comment)
 }
 
-fn health(cluster: &Cluster) -> Vec<Entry> {
+fn health(cluster: &ImportedCluster) -> Vec<TomlEntry> {
     let comment = "FILL IN: the path of stats socket in haproxy.cfg, as /run/haproxy/admin.sock";
     let mut entries = vec![entry("haproxy_socket", MARK, comment)];
     let health = &cluster.health;
@@ -170,7 +170,7 @@ fn health(cluster: &Cluster) -> Vec<Entry> {
         entries.push(entry("tcp", Array::from_iter(&health.tcp), ""));
     }
     let mut shared = health.timings.map_or_default(timings);
-    if let Some(Entry(_, _, comment)) = shared.first_mut() {
+    if let Some(TomlEntry(_, _, comment)) = shared.first_mut() {
         comment.push_str("keepalived's four timings also apply to the socket; vipd's defaults are faster");
     }
     entries.extend(shared);
@@ -178,12 +178,14 @@ fn health(cluster: &Cluster) -> Vec<Entry> {
 }
 
 /// The entries for a check's timings. All four are written, because keepalived's defaults differ from vipd's.
-fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entry> {
+fn timings(
+    ImportedCheckTimings { interval_ms, timeout_ms, fall, rise }: ImportedCheckTimings,
+) -> Vec<TomlEntry> {
     let numbers = [("interval_ms", interval_ms), ("timeout_ms", timeout_ms), ("fall", fall), ("rise", rise)];
     numbers.into_iter().map(|(key, value)| entry(key, i64::try_from(value).unwrap_or(i64::MAX), "")).collect()
 }
 
-fn policy(cluster: &Cluster) -> Vec<Entry> {
+fn policy(cluster: &ImportedCluster) -> Vec<TomlEntry> {
     let meaning = if cluster.failback {
         "as keepalived without nopreempt: the VIP returns to the preferred host"
     } else {
@@ -192,11 +194,11 @@ fn policy(cluster: &Cluster) -> Vec<Entry> {
     vec![entry("failback", cluster.failback, &format!("{meaning}; the same on every host"))]
 }
 
-fn table(page: &mut String, title: &str, entries: Vec<Entry>) {
+fn table(page: &mut String, title: &str, entries: Vec<TomlEntry>) {
     if !title.is_empty() {
         page.push_str(&format!("\n{title}\n"));
     }
-    for Entry(key, value, comment) in entries {
+    for TomlEntry(key, value, comment) in entries {
         let comment = if comment.is_empty() { comment } else { format!("  # {comment}") };
         page.push_str(&format!("{key} = {value}{comment}\n"));
     }

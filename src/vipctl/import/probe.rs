@@ -6,45 +6,47 @@ use std::net::IpAddr;
 use vipctl_common::keepalived::split_command;
 
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Probe {
+pub(crate) enum RecognizedCheck {
     /// Tests only that HAProxy's process exists.
     Haproxy,
     /// Sends signal 0 to test whether a process exists. This requires the privileges of the process's owner. The value
     /// is an equivalent `pgrep` command, which needs no privileges.
     Signal(Vec<String>),
     /// Requests a page, and fails on a status of 400 or more.
-    Http(String, Target),
+    Http(String, CheckEndpoint),
     /// Requests a page, and passes on any status.
     AnyStatus,
     /// Connects to a port.
-    Tcp(Target),
+    Tcp(CheckEndpoint),
     Other,
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Target {
+pub(crate) struct CheckEndpoint {
     pub host: String,
     pub port: u16,
     /// The command's own time limit.
     pub limit_ms: Option<u64>,
 }
 
-pub(crate) fn recognize(words: &[String]) -> Probe {
+pub(crate) fn recognize(words: &[String]) -> RecognizedCheck {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let Some((program, arguments)) = without_redirections(&words).split_first() else { return Probe::Other };
+    let Some((program, arguments)) = without_redirections(&words).split_first() else {
+        return RecognizedCheck::Other;
+    };
     if let Some(path) = program.strip_prefix("</dev/tcp/")
         && arguments.is_empty()
     {
         let target = path.split_once('/').and_then(|(host, port)| target(host, port, None));
-        return target.map_or(Probe::Other, Probe::Tcp);
+        return target.map_or(RecognizedCheck::Other, RecognizedCheck::Tcp);
     }
     let found = match (system_program(program), arguments) {
         ("sh" | "bash", ["-c", text]) => split_command(text).ok().map(|words| recognize(&words)),
         ("curl", _) => curl(arguments),
-        ("nc" | "ncat" | "netcat", _) => netcat(arguments).map(Probe::Tcp),
+        ("nc" | "ncat" | "netcat", _) => netcat(arguments).map(RecognizedCheck::Tcp),
         (program, _) => process(program, arguments),
     };
-    found.unwrap_or(Probe::Other)
+    found.unwrap_or(RecognizedCheck::Other)
 }
 
 /// Strips a system directory such as `/usr/bin/` from `path`. Other paths are returned unchanged, because a program
@@ -67,10 +69,10 @@ fn without_redirections<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
     }
 }
 
-fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
+fn process(program: &str, arguments: &[&str]) -> Option<RecognizedCheck> {
     let is_quiet = |word: &&str| ["-q", "--quiet"].contains(word);
     let arguments: Vec<&str> = arguments.iter().copied().filter(|word| !is_quiet(word)).collect();
-    let pgrep = |words: &[&str]| Probe::Signal(words.iter().map(ToString::to_string).collect());
+    let pgrep = |words: &[&str]| RecognizedCheck::Signal(words.iter().map(ToString::to_string).collect());
     // Convert only short, plain names, because pgrep treats the name as a regular expression, and matches only the
     // first 15 characters of a process name.
     let is_plain = |name: &str| {
@@ -84,8 +86,8 @@ fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
         | ("killall" | "pkill", ["-0", "haproxy"] | ["-0", "-x", "haproxy"])
         | ("ps", ["-C", "haproxy"])
         | ("systemctl", ["is-active" | "status", "haproxy" | "haproxy.service"])
-        | ("service", ["haproxy", "status"]) => Some(Probe::Haproxy),
-        ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(Probe::Haproxy),
+        | ("service", ["haproxy", "status"]) => Some(RecognizedCheck::Haproxy),
+        ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(RecognizedCheck::Haproxy),
         ("killall", ["-0", name]) | ("pkill", ["-0", "-x", name]) if is_plain(name) => {
             Some(pgrep(&["pgrep", "-x", name]))
         }
@@ -104,7 +106,7 @@ fn is_haproxy_pid(text: &str) -> bool {
     }
 }
 
-fn curl(arguments: &[&str]) -> Option<Probe> {
+fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
     let (mut url, mut fails, mut limit_ms) = (None, false, None);
     for (option, value) in options(arguments, "om", &["--output", "--max-time"])? {
         match option.as_str() {
@@ -118,7 +120,7 @@ fn curl(arguments: &[&str]) -> Option<Probe> {
     }
     let url = url?;
     if !fails {
-        return Some(Probe::AnyStatus);
+        return Some(RecognizedCheck::AnyStatus);
     }
     // Reject URLs with characters that curl or a shell would treat specially.
     if !url.chars().all(|c| c.is_ascii_alphanumeric() || ":/._-~?=%,+".contains(c)) {
@@ -126,10 +128,10 @@ fn curl(arguments: &[&str]) -> Option<Probe> {
     }
     let authority = url.strip_prefix("http://")?.split(['/', '?']).next()?;
     let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
-    Some(Probe::Http(url.to_owned(), target(host, port, limit_ms)?))
+    Some(RecognizedCheck::Http(url.to_owned(), target(host, port, limit_ms)?))
 }
 
-fn netcat(arguments: &[&str]) -> Option<Target> {
+fn netcat(arguments: &[&str]) -> Option<CheckEndpoint> {
     let (mut operands, mut only_connects, mut limit_ms) = (Vec::new(), false, None);
     for (option, value) in options(arguments, "w", &[])? {
         match option.as_str() {
@@ -168,7 +170,7 @@ fn options<'a>(arguments: &[&'a str], short: &str, long: &[&str]) -> Option<Vec<
     Some(found)
 }
 
-fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<Target> {
+fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<CheckEndpoint> {
     let is_label = |label: &str| {
         label.len() < 64
             && label.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -178,7 +180,7 @@ fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<Target> {
     let is_host =
         host.parse::<IpAddr>().map_or_else(|_| host.split('.').all(is_label), |ip| !ip.is_unspecified());
     let port = port.parse().ok().filter(|number| *number != 0 && !port.starts_with('+'))?;
-    is_host.then(|| Target { host: host.to_ascii_lowercase(), port, limit_ms })
+    is_host.then(|| CheckEndpoint { host: host.to_ascii_lowercase(), port, limit_ms })
 }
 
 /// Parses a number of seconds, such as `1` or `0.2`, into milliseconds.

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Serialize;
-use vipctl_common::render::{Tone, clean, tone};
+use vipctl_common::render::{TextStyle, clean, tone};
 
-use crate::account::LeftOut;
-use crate::checks::External;
-use crate::groups::Cluster;
+use crate::account::UnconvertedInput;
+use crate::checks::ImportedExternalCheck;
+use crate::groups::ImportedCluster;
 use crate::page::MARK;
 
 #[derive(Serialize)]
-pub(crate) struct Report {
-    files: Vec<Written>,
-    left_out: Vec<Skipped>,
-    checks: Vec<Check>,
+pub(crate) struct ImportOutput {
+    files: Vec<WrittenConfigOutput>,
+    left_out: Vec<UnconvertedOutput>,
+    checks: Vec<ExternalCheckOutput>,
 }
 
 #[derive(Serialize)]
-struct Written {
+struct WrittenConfigOutput {
     path: String,
     group: String,
     /// The instance or sync group in keepalived's configuration.
@@ -31,7 +31,7 @@ struct Written {
 }
 
 #[derive(Serialize)]
-struct Skipped {
+struct UnconvertedOutput {
     file: String,
     line: usize,
     last_line: usize,
@@ -41,7 +41,7 @@ struct Skipped {
 
 /// An external check that the user has to install.
 #[derive(Serialize)]
-struct Check {
+struct ExternalCheckOutput {
     name: String,
     group: String,
     path: String,
@@ -51,9 +51,9 @@ struct Check {
     drop_in: Option<String>,
 }
 
-impl Report {
-    pub(crate) fn new(left_out: Vec<LeftOut>) -> Self {
-        let skipped = |LeftOut { at, last_line, what, why }| Skipped {
+impl ImportOutput {
+    pub(crate) fn new(left_out: Vec<UnconvertedInput>) -> Self {
+        let skipped = |UnconvertedInput { at, last_line, what, why }| UnconvertedOutput {
             file: at.file.to_string(),
             line: at.line,
             last_line,
@@ -64,35 +64,37 @@ impl Report {
     }
 
     /// Adds `group` to the report. `path` and `text` are the location and contents of its `vipd.toml`.
-    pub(crate) fn add(&mut self, group: &Cluster, path: &Path, text: &str) {
+    pub(crate) fn add(&mut self, group: &ImportedCluster, path: &Path, text: &str) {
         let marked = (1..).zip(text.lines()).skip(1).filter(|(_, line)| line.contains(MARK));
-        self.files.push(Written {
+        self.files.push(WrittenConfigOutput {
             path: path.display().to_string(),
             group: group.name.clone(),
-            from: group.was.clone(),
+            from: group.origin.clone(),
             fill_in: marked.map(|(number, _)| number).collect(),
             needs: needs(group),
         });
-        let drop_in = group.home.is_named.then(|| {
+        let drop_in = group.layout.is_named.then(|| {
             let name = &group.name;
             let endpoint = format!("VIPCTL_ENDPOINTS=unix:/run/vipd-{name}/admin.sock");
             format!("[Unit]\nBefore=vipd@{name}.service\n[Service]\nEnvironment={endpoint}\n")
         });
-        self.checks.extend(group.health.external.iter().map(|check @ External { name, .. }| Check {
-            name: name.clone(),
-            group: group.name.clone(),
-            path: format!("/etc/vipd/checks/{name}"),
-            script: script(check),
-            unit: format!("vipd-check@{name}"),
-            drop_in: drop_in.clone(),
-        }));
+        self.checks.extend(group.health.external.iter().map(
+            |check @ ImportedExternalCheck { name, .. }| ExternalCheckOutput {
+                name: name.clone(),
+                group: group.name.clone(),
+                path: format!("/etc/vipd/checks/{name}"),
+                script: script(check),
+                unit: format!("vipd-check@{name}"),
+                drop_in: drop_in.clone(),
+            },
+        ));
     }
 
     pub(crate) fn in_words(&self) -> String {
         let mut page = String::new();
         for file in &self.files {
             let lines = file.fill_in.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            let path = tone(Tone::Bold, &file.path);
+            let path = tone(TextStyle::Bold, &file.path);
             page.push_str(&format!("{path}  from {}; fill in lines {lines}\n", clean(&file.from)));
         }
         for file in self.files.iter().filter(|file| !file.needs.is_empty()) {
@@ -110,8 +112,8 @@ impl Report {
             for (what, entries) in grouped(entries, |entry| &entry.what) {
                 page.push_str(&format!(
                     "  {}  {}\n",
-                    tone(Tone::Bold, what),
-                    tone(Tone::Dim, &places(&entries))
+                    tone(TextStyle::Bold, what),
+                    tone(TextStyle::Dim, &places(&entries))
                 ));
             }
             page.push_str(&format!("    {}\n", clean(why)));
@@ -119,7 +121,7 @@ impl Report {
         if !self.checks.is_empty() {
             page.push_str("\nInstall these checks as root, on every host that runs HAProxy:\n");
         }
-        for Check { path, script, unit, drop_in, .. } in &self.checks {
+        for ExternalCheckOutput { path, script, unit, drop_in, .. } in &self.checks {
             page.push('\n');
             page.push_str(&install(path, "755", script));
             if let Some(drop_in) = drop_in {
@@ -135,7 +137,7 @@ impl Report {
     }
 }
 
-fn needs(group: &Cluster) -> Vec<String> {
+fn needs(group: &ImportedCluster) -> Vec<String> {
     let count = group.elastic_ips.len();
     if count == 0 {
         return Vec::new();
@@ -163,7 +165,7 @@ fn needs(group: &Cluster) -> Vec<String> {
     needs
 }
 
-fn script(External { command, obstacle, .. }: &External) -> String {
+fn script(ImportedExternalCheck { command, obstacle, .. }: &ImportedExternalCheck) -> String {
     let mark = obstacle.as_ref().map_or_default(|obstacle| format!("# FILL IN: {obstacle}\n"));
     // Start the shell through `env`. With `#!/bin/sh` the process would be named after the check, so a `pgrep` in the
     // script might match the script itself.
@@ -178,10 +180,10 @@ fn install(path: &str, mode: &str, text: &str) -> String {
 
 /// Groups `entries` by `key`. The groups are in order of first appearance.
 fn grouped<'a>(
-    entries: impl IntoIterator<Item = &'a Skipped>,
-    key: fn(&Skipped) -> &String,
-) -> Vec<(&'a str, Vec<&'a Skipped>)> {
-    let mut groups: Vec<(&str, Vec<&Skipped>)> = Vec::new();
+    entries: impl IntoIterator<Item = &'a UnconvertedOutput>,
+    key: fn(&UnconvertedOutput) -> &String,
+) -> Vec<(&'a str, Vec<&'a UnconvertedOutput>)> {
+    let mut groups: Vec<(&str, Vec<&UnconvertedOutput>)> = Vec::new();
     let mut positions = BTreeMap::new();
     for entry in entries {
         let position = *positions.entry(key(entry)).or_insert(groups.len());
@@ -194,9 +196,9 @@ fn grouped<'a>(
 }
 
 /// Formats the entries' source locations, for example `keepalived.conf:12, 30-34`.
-fn places(entries: &[&Skipped]) -> String {
+fn places(entries: &[&UnconvertedOutput]) -> String {
     let mut previous = "";
-    let places = entries.iter().map(|Skipped { file, line, last_line, .. }| {
+    let places = entries.iter().map(|UnconvertedOutput { file, line, last_line, .. }| {
         let lines = if last_line == line { line.to_string() } else { format!("{line}-{last_line}") };
         if std::mem::replace(&mut previous, file) == file { lines } else { format!("{file}:{lines}") }
     });

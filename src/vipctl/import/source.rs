@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use crate::account::Account;
-use crate::line::{Line, Place};
+use crate::account::ConversionTracker;
+use crate::line::{KeepalivedLine, SourceLocation};
 
 /// The maximum number of files to read. Exceeding it indicates a recursive `include`.
 const FILES_MAX: usize = 256;
@@ -22,7 +22,7 @@ const ROUNDS_MAX: usize = 32;
 const LINE_MAX: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SourceError {
+pub(crate) enum KeepalivedReadError {
     #[error("{path} cannot be read: {source}")]
     Unreadable { path: String, source: std::io::Error },
     #[error("{0} is longer than 1 MiB: this is not a configuration of keepalived")]
@@ -32,56 +32,67 @@ pub(crate) enum SourceError {
     #[error("{0} includes more than 256 files: does one include itself?")]
     TooManyFiles(String),
     #[error("{0}: the parameters make more than 200000 lines: does one contain itself?")]
-    TooManyLines(Place),
+    TooManyLines(SourceLocation),
     #[error(
         "{0}: the parameters expand to more than 8 MiB: does one contain itself, or is a long one used very often?"
     )]
-    TooManyBytes(Place),
+    TooManyBytes(SourceLocation),
 }
 
 /// Returns the lines of `path` and of the files that it includes. Like keepalived's `-i` option, `config_id` determines
 /// which conditional `@` lines apply.
-pub(crate) fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
+pub(crate) fn read(
+    path: &Path,
+    config_id: &str,
+    account: &mut ConversionTracker,
+) -> Result<Vec<KeepalivedLine>, KeepalivedReadError> {
     let (parameters, lines) = (BTreeMap::new(), Vec::new());
-    let mut reader =
-        Reader { config_id, account, files: 0, expansions: 0, expanded_bytes: 0, parameters, lines };
+    let mut reader = KeepalivedReader {
+        config_id,
+        account,
+        files: 0,
+        expansions: 0,
+        expanded_bytes: 0,
+        parameters,
+        lines,
+    };
     reader.file(path)?;
     Ok(reader.lines)
 }
 
-struct Reader<'a> {
+struct KeepalivedReader<'a> {
     config_id: &'a str,
-    account: &'a mut Account,
+    account: &'a mut ConversionTracker,
     files: usize,
     /// The number of multi-line parameter expansions so far.
     expansions: usize,
     expanded_bytes: usize,
-    parameters: BTreeMap<String, Parameter>,
-    lines: Vec<Line>,
+    parameters: BTreeMap<String, KeepalivedParameter>,
+    lines: Vec<KeepalivedLine>,
 }
 
-struct Parameter {
+struct KeepalivedParameter {
     /// The parameter's value, split into lines. Most values are a single line.
     value: Vec<String>,
     /// The lines that define the parameter. They are marked as converted when the parameter is first used.
-    unused: Vec<Place>,
+    unused: Vec<SourceLocation>,
 }
 
-impl Reader<'_> {
-    fn file(&mut self, path: &Path) -> Result<(), SourceError> {
+impl KeepalivedReader<'_> {
+    fn file(&mut self, path: &Path) -> Result<(), KeepalivedReadError> {
         self.files += 1;
         if self.files > FILES_MAX {
-            return Err(SourceError::TooManyFiles(path.display().to_string()));
+            return Err(KeepalivedReadError::TooManyFiles(path.display().to_string()));
         }
         let name: Rc<str> = path.display().to_string().into();
         let text = text_of(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
         self.enter(folder);
-        let mut lines: VecDeque<Line> = text
+        let mut lines: VecDeque<KeepalivedLine> = text
             .lines()
             .enumerate()
-            .map(|(number, text)| Line {
-                at: Place { file: Rc::clone(&name), line: number + 1 },
+            .map(|(number, text)| KeepalivedLine {
+                at: SourceLocation { file: Rc::clone(&name), line: number + 1 },
                 text: without_comment(text),
             })
             .collect();
@@ -107,10 +118,15 @@ impl Reader<'_> {
     /// Sets `_PWD`, the directory of the file that is being read.
     fn enter(&mut self, folder: &Path) {
         let value = vec![folder.display().to_string()];
-        self.parameters.insert("_PWD".to_owned(), Parameter { value, unused: Vec::new() });
+        self.parameters.insert("_PWD".to_owned(), KeepalivedParameter { value, unused: Vec::new() });
     }
 
-    fn include(&mut self, folder: &Path, pattern: &str, at: &Place) -> Result<(), SourceError> {
+    fn include(
+        &mut self,
+        folder: &Path,
+        pattern: &str,
+        at: &SourceLocation,
+    ) -> Result<(), KeepalivedReadError> {
         let full = folder.join(pattern);
         let paths =
             glob::glob(&full.to_string_lossy()).map(|found| found.flatten().collect::<Vec<PathBuf>>());
@@ -123,9 +139,9 @@ impl Reader<'_> {
                 Ok(()) => self.account.take_line(at),
                 // Stop here, because the includes or parameters would recurse for ever.
                 Err(
-                    error @ (SourceError::TooManyFiles(_)
-                    | SourceError::TooManyLines(_)
-                    | SourceError::TooManyBytes(_)),
+                    error @ (KeepalivedReadError::TooManyFiles(_)
+                    | KeepalivedReadError::TooManyLines(_)
+                    | KeepalivedReadError::TooManyBytes(_)),
                 ) => {
                     return Err(error);
                 }
@@ -140,7 +156,11 @@ impl Reader<'_> {
 
     /// Evaluates a line's conditions and parameters, and returns what is left of the line. If a parameter expands to
     /// several lines, they are pushed onto the front of `lines` instead.
-    fn evaluated(&mut self, mut line: Line, lines: &mut VecDeque<Line>) -> Result<Option<Line>, SourceError> {
+    fn evaluated(
+        &mut self,
+        mut line: KeepalivedLine,
+        lines: &mut VecDeque<KeepalivedLine>,
+    ) -> Result<Option<KeepalivedLine>, KeepalivedReadError> {
         for _ in 0..ROUNDS_MAX {
             let text = line.text.trim();
             if let Some(condition) = text.strip_prefix('@') {
@@ -166,30 +186,30 @@ impl Reader<'_> {
             }
             let replaced = self.replaced(text);
             if self.expanded_bytes > EXPANDED_MAX_BYTES {
-                return Err(SourceError::TooManyBytes(line.at));
+                return Err(KeepalivedReadError::TooManyBytes(line.at));
             }
             match replaced {
-                Replaced::Nothing => break,
-                Replaced::Text(text) => line.text = text,
-                Replaced::Lines(of_value) => {
+                ParameterExpansion::Nothing => break,
+                ParameterExpansion::Text(text) => line.text = text,
+                ParameterExpansion::Lines(of_value) => {
                     for text in of_value.into_iter().rev() {
-                        lines.push_front(Line { at: line.at.clone(), text });
+                        lines.push_front(KeepalivedLine { at: line.at.clone(), text });
                     }
                     self.expansions += 1;
                     if lines.len() > LINES_MAX || self.expansions > LINES_MAX {
-                        return Err(SourceError::TooManyLines(line.at));
+                        return Err(KeepalivedReadError::TooManyLines(line.at));
                     }
                     return Ok(None);
                 }
             }
         }
         let text = line.text.trim().to_owned();
-        Ok((!text.is_empty()).then_some(Line { text, ..line }))
+        Ok((!text.is_empty()).then_some(KeepalivedLine { text, ..line }))
     }
 
     /// Substitutes the first parameter in `text`. An undefined parameter is left unchanged, because it may be a shell
     /// variable.
-    fn replaced(&mut self, text: &str) -> Replaced {
+    fn replaced(&mut self, text: &str) -> ParameterExpansion {
         for (start, _) in text.match_indices('$') {
             let (before, after) = text.split_at(start);
             let after = after.get(1..).unwrap_or_default();
@@ -213,22 +233,26 @@ impl Reader<'_> {
                     self.expanded_bytes += parameter.value.iter().map(String::len).sum::<usize>();
                     match parameter.value.as_slice() {
                         [one] => one,
-                        several => return Replaced::Lines(several.to_vec()),
+                        several => return ParameterExpansion::Lines(several.to_vec()),
                     }
                 }
             };
             let text = format!("{before}{value}{rest}");
-            return if text.len() > LINE_MAX { Replaced::Nothing } else { Replaced::Text(text) };
+            return if text.len() > LINE_MAX {
+                ParameterExpansion::Nothing
+            } else {
+                ParameterExpansion::Text(text)
+            };
         }
-        Replaced::Nothing
+        ParameterExpansion::Nothing
     }
 
-    fn leave_out(&mut self, at: &Place, what: String, why: &str) {
+    fn leave_out(&mut self, at: &SourceLocation, what: String, why: &str) {
         self.account.list(at, at.line, what, why);
     }
 }
 
-enum Replaced {
+enum ParameterExpansion {
     Nothing,
     Text(String),
     Lines(Vec<String>),
@@ -242,10 +266,10 @@ fn definition(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Reads a parameter's value. `first` is its first line, and a trailing backslash continues the value on the next line.
-fn parameter(at: &Place, first: &str, lines: &mut VecDeque<Line>) -> Parameter {
+fn parameter(at: &SourceLocation, first: &str, lines: &mut VecDeque<KeepalivedLine>) -> KeepalivedParameter {
     let mut unused = vec![at.clone()];
     let Some(first) = first.strip_suffix('\\') else {
-        return Parameter { value: vec![first.to_owned()], unused };
+        return KeepalivedParameter { value: vec![first.to_owned()], unused };
     };
     let mut value = vec![first.trim().to_owned()];
     while let Some(line) = lines.pop_front() {
@@ -258,7 +282,7 @@ fn parameter(at: &Place, first: &str, lines: &mut VecDeque<Line>) -> Parameter {
         }
     }
     value.retain(|text| !text.is_empty());
-    Parameter { value, unused }
+    KeepalivedParameter { value, unused }
 }
 
 /// Returns the glob pattern if `text` is an `include` line. Variants such as `includer` are treated alike, because they
@@ -297,14 +321,14 @@ fn without_comment(line: &str) -> String {
 
 /// Reads a UTF-8 or UTF-16 file, strips any byte order mark, and normalizes line endings. Other encodings are decoded
 /// lossily, which affects only comments.
-fn text_of(path: &Path) -> Result<String, SourceError> {
+fn text_of(path: &Path) -> Result<String, KeepalivedReadError> {
     let shown = || path.display().to_string();
     let text = vipd_config::file::read_to_string(path).map_err(|source| match source.kind() {
-        std::io::ErrorKind::FileTooLarge => SourceError::TooLong(shown()),
-        _ => SourceError::Unreadable { path: shown(), source },
+        std::io::ErrorKind::FileTooLarge => KeepalivedReadError::TooLong(shown()),
+        _ => KeepalivedReadError::Unreadable { path: shown(), source },
     })?;
     if text.contains('\0') {
-        return Err(SourceError::NotText(shown()));
+        return Err(KeepalivedReadError::NotText(shown()));
     }
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }

@@ -2,19 +2,19 @@
 
 use vipctl_common::shell::in_shell;
 
-use crate::account::Account;
-use crate::blocks::Statement;
+use crate::account::ConversionTracker;
+use crate::blocks::KeepalivedStatement;
 
 /// Returns the command for a `vrrp_track_process`. `line` is its `process` statement.
 pub(crate) fn process(
-    block: &Statement,
-    line: &Statement,
+    block: &KeepalivedStatement,
+    line: &KeepalivedStatement,
     is_reversed: bool,
-    account: &mut Account,
+    account: &mut ConversionTracker,
 ) -> String {
     let count = format!("\"$({})\"", pgrep(block, line, account));
     let mut bound = |keyword| {
-        let number = |statement: &Statement| statement.word(1).parse::<u32>().ok();
+        let number = |statement: &KeepalivedStatement| statement.word(1).parse::<u32>().ok();
         let (number, statement) = account.setting(block, keyword, "this is not a number", number)?;
         account.take(statement, 2);
         Some(number)
@@ -30,10 +30,10 @@ pub(crate) fn process(
 }
 
 /// Builds a `pgrep` command that counts processes by the same matching rules as keepalived.
-fn pgrep(block: &Statement, line: &Statement, account: &mut Account) -> String {
+fn pgrep(block: &KeepalivedStatement, line: &KeepalivedStatement, account: &mut ConversionTracker) -> String {
     let full_command = block.all(&["full_command"]);
     full_command.iter().for_each(|statement| account.take(statement, 1));
-    let end_of = |statement: &Statement| match statement.word(1) {
+    let end_of = |statement: &KeepalivedStatement| match statement.word(1) {
         "" => Some("$"),
         "partial" => Some("( |$)"),
         "initial" => Some(""),

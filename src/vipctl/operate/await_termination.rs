@@ -6,15 +6,15 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
+use vipctl_admin_client::{ClusterClient, gate};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::duration;
+use vipctl_common::error::CliError;
+use vipctl_common::render::clean;
 use vipd_api::notices::read_notice;
 use vipd_api::proto::{Member, Route, Status};
-use vipctl_common::console::Output;
-use vipctl_common::duration;
-use vipctl_common::error::Error;
-use vipctl_common::render::clean;
-use vipctl_admin_client::{Client, gate};
 use vipd_model::route::ASSOCIATION_LAG;
-use vipd_model::{NoticeKind, NoticeUrgency};
+use vipd_model::{HostNoticeKind, HostNoticeUrgency};
 
 use crate::{idle, view};
 
@@ -27,21 +27,25 @@ use crate::{idle, view};
 #[command(after_help = "\
 Example:
   vipctl await-termination && aws autoscaling complete-lifecycle-action ...")]
-pub struct Arguments {
+pub struct AwaitTerminationArguments {
     /// How long after the notice to wait for the clients: 30s, 10m
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse)]
     wait: Duration,
 }
 
 #[derive(Serialize)]
-struct Page {
+struct AwaitTerminationOutput {
     member: String,
     idle: bool,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: &AwaitTerminationArguments,
+) -> Result<ExitCode, CliError> {
     let member = loop {
         let deadline = client.deadline();
         let own = gate::own_view(&mut client.connect_to_first(deadline).await?, deadline).await?;
@@ -52,13 +56,13 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     };
     let idle = timeout(arguments.wait, until_idle(client, &member)).await.unwrap_or(Ok(false))?;
     let state = if idle { "no client needs it" } else { "it may still have clients" };
-    let page = Page { member, idle };
+    let page = AwaitTerminationOutput { member, idle };
     output.print(&page, || format!("{} is being terminated, and {state}\n", clean(&page.member)))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Waits until `member` has no routes and no clients. Returns false at once if every other host is leaving too.
-async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
+async fn until_idle(client: &ClusterClient, member: &str) -> Result<bool, CliError> {
     loop {
         let status = view::look(client, &mut None).await?.status;
         if !status.members.iter().any(|other| other.name != member && stays(other)) {
@@ -76,11 +80,12 @@ async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
 }
 
 fn is_terminating(member: &Member) -> bool {
-    read_notice(member).is_some_and(|notice| notice.kind == NoticeKind::Termination)
+    read_notice(member).is_some_and(|notice| notice.kind == HostNoticeKind::Termination)
 }
 
 fn stays(member: &Member) -> bool {
-    let is_leaving = read_notice(member).is_some_and(|notice| notice.urgency() == NoticeUrgency::Imminent);
+    let is_leaving =
+        read_notice(member).is_some_and(|notice| notice.urgency() == HostNoticeUrgency::Imminent);
     member.reachable && !member.witness && !member.host_stopping && !is_leaving
 }
 

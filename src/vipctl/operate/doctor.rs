@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use vipctl_admin_client::{ClusterClient, DEFAULT_ENDPOINT, GlobalArguments};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, tone};
 use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
 use vipd_api::proto::{Diagnosis, Finding};
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{self, Column, Tone, Width, clean, tone};
-use vipctl_admin_client::{Client, DEFAULT_ENDPOINT, Global};
-use vipd_doctor_checks::finding::Level;
+use vipd_doctor_checks::finding::FindingLevel;
 use vipd_doctor_checks::stopped;
 
 use crate::fold;
@@ -41,7 +41,7 @@ Examples:
   vipctl doctor
   vipctl doctor --all
   vipctl doctor -o json | jq '.findings[] | select(.level != \"ok\")'")]
-pub struct Arguments {
+pub struct DoctorArguments {
     /// Also list the checks that passed. Piped output always includes them
     #[arg(long)]
     all: bool,
@@ -51,18 +51,18 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Page<'a> {
+struct DoctorOutput<'a> {
     cluster: &'a str,
     /// The most severe level among the findings.
     verdict: &'a str,
     findings: &'a [Finding],
     /// The connection error, if vipd was unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<&'a Error>,
+    error: Option<&'a CliError>,
 }
 
-pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
-    let client = Client::new(global)?;
+pub async fn run(global: &GlobalArguments, arguments: &DoctorArguments) -> Result<ExitCode, CliError> {
+    let client = ClusterClient::new(global)?;
     let deadline = client.deadline();
     // Only root can safely assume that an unreachable vipd is stopped. Other users may simply lack permission to
     // open its socket.
@@ -71,7 +71,7 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
     let (diagnosis, error) =
         match (client.connect(deadline).await, arguments.config.as_deref().or(default_config)) {
             (Ok(mut session), _) => (session.diagnose(deadline).await?, None),
-            (Err(error), Some(config)) if error.kind == Kind::Unreachable => {
+            (Err(error), Some(config)) if error.kind == CliErrorKind::Unreachable => {
                 match stopped::examine(config).await {
                     Some(diagnosis) => (diagnosis, Some(error)),
                     None => return Err(error),
@@ -80,36 +80,36 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
             (Err(error), _) => return Err(error),
         };
     match global.output {
-        Output::Table => {
+        OutputFormat::Table => {
             console::print(&in_words(&diagnosis, arguments.all || !console::on_a_terminal()))?;
-            error.iter().for_each(|error| console::report(error, Output::Table));
+            error.iter().for_each(|error| console::report(error, OutputFormat::Table));
         }
-        Output::Json => {
+        OutputFormat::Json => {
             let (verdict, error) = (verdict(&diagnosis), error.as_ref());
             let Diagnosis { cluster, findings, .. } = &diagnosis;
-            console::print_json(&Page { cluster, verdict, findings, error })?;
+            console::print_json(&DoctorOutput { cluster, verdict, findings, error })?;
         }
     }
     Ok(match error {
         Some(error) => error.kind.exit_code(),
-        None if count(&diagnosis, Level::Fail) > 0 => ExitCode::FAILURE,
+        None if count(&diagnosis, FindingLevel::Fail) > 0 => ExitCode::FAILURE,
         None => ExitCode::SUCCESS,
     })
 }
 
-fn count(diagnosis: &Diagnosis, level: Level) -> usize {
+fn count(diagnosis: &Diagnosis, level: FindingLevel) -> usize {
     of_level(diagnosis, level).count()
 }
 
-fn of_level(diagnosis: &Diagnosis, level: Level) -> impl Iterator<Item = &Finding> {
+fn of_level(diagnosis: &Diagnosis, level: FindingLevel) -> impl Iterator<Item = &Finding> {
     diagnosis.findings.iter().filter(move |f| f.level == level.into_str())
 }
 
 fn verdict(diagnosis: &Diagnosis) -> &'static str {
-    [Level::Fail, Level::Warn]
+    [FindingLevel::Fail, FindingLevel::Warn]
         .into_iter()
         .find(|level| count(diagnosis, *level) > 0)
-        .unwrap_or(Level::Ok)
+        .unwrap_or(FindingLevel::Ok)
         .into_str()
 }
 
@@ -135,32 +135,38 @@ fn likeness(f: &Finding) -> impl PartialEq {
 /// Formats the diagnosis as text. Problems come first, each with an explanation and a fix. If `lists_passed` is set,
 /// the checks that passed follow, one per line.
 fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
-    let width = Width::of_stdout();
-    let [fail, warn, ok] = [Level::Fail, Level::Warn, Level::Ok].map(|level| count(diagnosis, level));
-    let mut text = format!("{}  {fail} fail, {warn} warn, {ok} ok", tone(Tone::Bold, &diagnosis.cluster));
+    let width = TerminalWidth::of_stdout();
+    let [fail, warn, ok] =
+        [FindingLevel::Fail, FindingLevel::Warn, FindingLevel::Ok].map(|level| count(diagnosis, level));
+    let mut text =
+        format!("{}  {fail} fail, {warn} warn, {ok} ok", tone(TextStyle::Bold, &diagnosis.cluster));
     if ok > 0 && !lists_passed {
-        text.push_str(&format!(" {}", tone(Tone::Dim, "(--all lists them)")));
+        text.push_str(&format!(" {}", tone(TextStyle::Dim, "(--all lists them)")));
     }
     text.push('\n');
-    for (level, colour) in [(Level::Fail, Tone::Bad), (Level::Warn, Tone::Warn)] {
+    for (level, colour) in [(FindingLevel::Fail, TextStyle::Bad), (FindingLevel::Warn, TextStyle::Warn)] {
         let findings = together(of_level(diagnosis, level));
         for ((f, who), folded) in fold::alike(&findings, ALIKE_MAX, |(f, who)| (who, likeness(f))) {
             let found = clean(&format!("{who}  {}: {}", f.check, fold::lists(&f.finding)));
             text.push('\n');
             text.push_str(&width.paragraph(&format!("{}  ", tone(colour, level.into_str())), &found));
             for (label, words) in [("why ", &f.why), ("fix ", &f.mend)] {
-                text.push_str(&width.paragraph(&format!("      {} ", tone(Tone::Dim, label)), &clean(words)));
+                text.push_str(
+                    &width.paragraph(&format!("      {} ", tone(TextStyle::Dim, label)), &clean(words)),
+                );
             }
             if !folded.is_empty() {
                 let more = fold::more_like(&f.finding, folded.iter().map(|(f, _)| f.finding.as_str()));
                 let more = format!("{more}; vipctl doctor -o json has the fix for each");
-                text.push_str(&width.paragraph("      ", &tone(Tone::Dim, &more)));
+                text.push_str(&width.paragraph("      ", &tone(TextStyle::Dim, &more)));
             }
         }
     }
     if diagnosis.set_up_by_init && fail + warn > 0 {
         text.push('\n');
-        text.push_str(&width.paragraph(&format!("{} ", tone(Tone::Dim, "note:")), CHANGES_GO_THROUGH_INIT));
+        text.push_str(
+            &width.paragraph(&format!("{} ", tone(TextStyle::Dim, "note:")), CHANGES_GO_THROUGH_INIT),
+        );
     }
     if ok > 0 && lists_passed {
         text.push('\n');
@@ -169,16 +175,21 @@ fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
     render::wrap_long_lines(&text)
 }
 
-fn passed(diagnosis: &Diagnosis, width: Width) -> String {
-    let findings: Vec<&Finding> = of_level(diagnosis, Level::Ok).collect();
+fn passed(diagnosis: &Diagnosis, width: TerminalWidth) -> String {
+    let findings: Vec<&Finding> = of_level(diagnosis, FindingLevel::Ok).collect();
     let mut rows = Vec::new();
     for (f, folded) in fold::alike(&findings, ALIKE_MAX, |f| (&f.member, likeness(f))) {
         let mut found = clean(&fold::lists(&f.finding));
         if !folded.is_empty() {
             found.push_str(&format!(" (and {} more like this)", folded.len()));
         }
-        rows.push(vec![tone(Tone::Good, "ok"), render::dash(&f.member), clean(&f.check), found]);
+        rows.push(vec![tone(TextStyle::Good, "ok"), render::dash(&f.member), clean(&f.check), found]);
     }
-    let columns = [Column::left(""), Column::left("MEMBER"), Column::left("CHECK"), Column::left("FINDING")];
+    let columns = [
+        TableColumn::left(""),
+        TableColumn::left("MEMBER"),
+        TableColumn::left("CHECK"),
+        TableColumn::left("FINDING"),
+    ];
     width.table(&columns, rows)
 }

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use vipd_api::proto::OrderRequest;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::Error;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::CliError;
 use vipctl_common::{duration, render};
-use vipctl_admin_client::Client;
+use vipd_api::proto::OrderRequest;
 
 use crate::member::{is_present, nothing_to_do};
 use crate::order::{self, Order};
@@ -25,7 +25,7 @@ use crate::{idle, progress};
 Examples:
   vipctl drain az-a
   vipctl drain az-a --until-idle && systemctl restart haproxy && vipctl undrain az-a")]
-pub struct Arguments {
+pub struct DrainArguments {
     /// The member, as vipctl status names it
     #[arg(value_name = "NAME")]
     member: String,
@@ -47,8 +47,12 @@ pub struct Arguments {
     if_present: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
-    let Arguments { member, wait, force, until_idle, if_present } = arguments;
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: DrainArguments,
+) -> Result<ExitCode, CliError> {
+    let DrainArguments { member, wait, force, until_idle, if_present } = arguments;
     if if_present && !is_present(client, &member).await? {
         return nothing_to_do(client, output, &member).await;
     }
@@ -64,12 +68,12 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     }
     // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
     // the wait fails.
-    if output == Output::Table {
+    if output == OutputFormat::Table {
         order::show(output, &orders, &words)?;
     }
     let rest = idle::wait(client, &member).await?;
     let words = format!("{member} serves no connection any more{rest}");
-    if output == Output::Table {
+    if output == OutputFormat::Table {
         console::print(&format!("{words}\n"))?;
     } else {
         if !rest.is_empty() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use vipd_api::problem::Names;
+use vipd_api::problem::NameList;
 use vipd_model::Vip;
 
 /// Lists are shortened only in a text that has more bytes than this.
@@ -63,7 +63,7 @@ pub(crate) fn more_like<'a>(first: &str, folded: impl ExactSizeIterator<Item = &
     if others.is_empty() {
         return format!("and {count} more like this");
     }
-    format!("and {count} more like this, for {}", Names::of(others))
+    format!("and {count} more like this, for {}", NameList::of(others))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -77,7 +77,7 @@ fn is_value(word: &str) -> bool {
     word.contains(|c: char| c.is_ascii_digit())
 }
 
-/// Shortens each long list of values in a long `text`, as [`Names`] does. Do not pass advice, which is meant to be
+/// Shortens each long list of values in a long `text`, as [`NameList`] does. Do not pass advice, which is meant to be
 /// copied.
 pub(crate) fn lists(text: &str) -> String {
     if text.len() <= SHORT_TEXT_MAX {
@@ -86,7 +86,7 @@ pub(crate) fn lists(text: &str) -> String {
     let (mut short, mut rest) = (String::new(), text);
     while !rest.is_empty() {
         let (items, after) = leading_list(rest);
-        let names = Names::of(&items);
+        let names = NameList::of(&items);
         // A list that goes on with "and" has been shortened by its author.
         if names.are_too_many() && !after.starts_with(" and ") {
             short.push_str(&names.to_string());

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::CliError;
+use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, dash, tone};
 use vipd_api::proto::{History, HistoryRequest, Move, OperatorRequest, Outage, OutageCause, Reset, Status};
-use vipctl_common::console::Output;
-use vipctl_common::error::Error;
-use vipctl_common::render::{self, Column, Tone, Width, clean, dash, tone};
-use vipctl_admin_client::Client;
 
 use crate::moves::{self, ms};
 
@@ -31,7 +31,7 @@ Examples:
   vipctl history -n 3
   vipctl history -n 0 -o json | jq '.[] | [.at, .kind, .total_ms] | @tsv' -r
   vipctl history -n 0 -o json --timeline | jq '[.outages[].total_ms] | add'")]
-pub struct Arguments {
+pub struct HistoryArguments {
     /// How many moves to show, with what has happened since the move before them; 0 shows all that the cluster keeps
     #[arg(short = 'n', long = "limit", value_name = "N", default_value_t = 10)]
     limit: u32,
@@ -40,7 +40,11 @@ pub struct Arguments {
     timeline: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: &HistoryArguments,
+) -> Result<ExitCode, CliError> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let request = HistoryRequest { limit: arguments.limit };
@@ -62,34 +66,37 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
 fn seen_by(member: Option<&Status>) -> String {
     let Some(member) = member else { return String::new() };
     let name = clean(&member.seen_by);
-    let mut line = format!("{}   {} {name}\n", tone(Tone::Bold, &member.cluster), tone(Tone::Dim, "seen by"));
+    let mut line =
+        format!("{}   {} {name}\n", tone(TextStyle::Bold, &member.cluster), tone(TextStyle::Dim, "seen by"));
     if !member.has_quorum() {
         let why = "it has no majority: newer moves may be missing; ask another member: --endpoint URL";
-        line.push_str(&format!("  {} {why}\n", tone(Tone::Warn, "!")));
+        line.push_str(&format!("  {} {why}\n", tone(TextStyle::Warn, "!")));
     }
     line + "\n"
 }
 
 fn page(history: &History) -> String {
-    let width = Width::of_stdout();
+    let width = TerminalWidth::of_stdout();
     let mut page = table(history, width);
     if history.entries_left_out > 0 {
         let count = history.entries_left_out;
         page.push_str(&format!("older entries left out: {count}; vipctl history -n 0 shows all\n"));
     }
     let known = format!("outages, resets and requests are known since {}", history.known_since());
-    page.push_str(&width.paragraph("", &tone(Tone::Dim, &known)));
+    page.push_str(&width.paragraph("", &tone(TextStyle::Dim, &known)));
     for outage in history.outages.iter().filter(|outage| outage.causes.len() > 1) {
-        page.push_str(&format!("\n{}  the causes of this outage\n", tone(Tone::Dim, &outage.at)));
+        page.push_str(&format!("\n{}  the causes of this outage\n", tone(TextStyle::Dim, &outage.at)));
         for cause in &outage.causes {
-            page.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, &cause.at)), &in_words(cause)));
+            page.push_str(
+                &width.paragraph(&format!("  {} ", tone(TextStyle::Dim, &cause.at)), &in_words(cause)),
+            );
         }
     }
     page.extend(history.moves.iter().map(|m| details(m, width)));
     page
 }
 
-fn table(history: &History, width: Width) -> String {
+fn table(history: &History, width: TerminalWidth) -> String {
     let mut rows: Vec<Vec<String>> = history.moves.iter().map(move_row).collect();
     rows.extend(history.outages.iter().map(outage_row));
     rows.extend(history.resets.iter().map(reset_row));
@@ -98,13 +105,13 @@ fn table(history: &History, width: Width) -> String {
         return "no moves yet\n".into();
     }
     let columns = [
-        Column::left("WHEN"),
-        Column::left("KIND"),
-        Column::left("FROM"),
-        Column::left("TO"),
-        Column::right("TERM"),
-        Column::right("TOTAL"),
-        Column::left("REASON"),
+        TableColumn::left("WHEN"),
+        TableColumn::left("KIND"),
+        TableColumn::left("FROM"),
+        TableColumn::left("TO"),
+        TableColumn::right("TERM"),
+        TableColumn::right("TOTAL"),
+        TableColumn::left("REASON"),
     ];
     // The times sort as text.
     rows.sort_by(|one, other| other.first().cmp(&one.first()));
@@ -134,7 +141,7 @@ fn outage_row(outage: &Outage) -> Vec<String> {
     let end = outage.until.as_ref().map_or_else(|| "goes on".to_owned(), |until| format!("until {until}"));
     let cause = outage.causes.first().map_or_default(in_words);
     let more = if outage.causes.len() > 1 { " (more below)" } else { "" };
-    row(&outage.at, tone(Tone::Bad, "outage"), &total, &format!("{end}: {cause}{more}"))
+    row(&outage.at, tone(TextStyle::Bad, "outage"), &total, &format!("{end}: {cause}{more}"))
 }
 
 fn in_words(cause: &OutageCause) -> String {
@@ -147,7 +154,7 @@ fn in_words(cause: &OutageCause) -> String {
 
 fn reset_row(Reset { at, member, connections, reason }: &Reset) -> Vec<String> {
     let connections = render::connections(*connections);
-    row(at, tone(Tone::Warn, "reset"), "", &format!("{connections} reset on {member}: {reason}"))
+    row(at, tone(TextStyle::Warn, "reset"), "", &format!("{connections} reset on {member}: {reason}"))
 }
 
 fn request_row(OperatorRequest { at, operator, command }: &OperatorRequest) -> Vec<String> {
@@ -155,17 +162,17 @@ fn request_row(OperatorRequest { at, operator, command }: &OperatorRequest) -> V
 }
 
 /// The phases of a move, and its calls to EC2.
-fn details(m: &Move, width: Width) -> String {
+fn details(m: &Move, width: TerminalWidth) -> String {
     let mut text = "\n".to_owned();
-    text.push_str(&width.paragraph(&format!("{}  ", tone(Tone::Dim, &m.at)), &moves::move_in_words(m)));
+    text.push_str(&width.paragraph(&format!("{}  ", tone(TextStyle::Dim, &m.at)), &moves::move_in_words(m)));
     text.push_str(&moves::waterfall(m));
     if !m.request_ids.is_empty() {
-        let ids = tone(Tone::Dim, &m.request_ids.join(" "));
-        text.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, "EC2 requests")), &ids));
+        let ids = tone(TextStyle::Dim, &m.request_ids.join(" "));
+        text.push_str(&width.paragraph(&format!("  {} ", tone(TextStyle::Dim, "EC2 requests")), &ids));
     }
     if m.request_ids_left_out != 0 {
         let left_out = format!("{} left out: the new owner's log has them", m.request_ids_left_out);
-        text.push_str(&format!("  {} {left_out}\n", tone(Tone::Dim, "EC2 requests")));
+        text.push_str(&format!("  {} {left_out}\n", tone(TextStyle::Dim, "EC2 requests")));
     }
     text
 }

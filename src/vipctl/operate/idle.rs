@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render;
 use vipd_api::proto::{Member, RelayState, Status};
 use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
 use vipd_api::words::HealthState;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render;
-use vipctl_admin_client::Client;
 
-use crate::progress::Progress;
-use crate::view::{self, View};
+use crate::progress::ProgressPrinter;
+use crate::view::{self, FetchedStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,20 +25,24 @@ const NEAR_THE_LIMIT_S: u64 = 2;
 
 /// Waits until `member` has no open connections and its host receives no client packets. Returns a note about
 /// connections that were reset, or an empty string if all of them closed normally.
-pub(crate) async fn wait(client: &Client, member: &str) -> Result<String, Error> {
-    let mut progress = Progress::new();
+pub(crate) async fn wait(client: &ClusterClient, member: &str) -> Result<String, CliError> {
+    let mut progress = ProgressPrinter::new();
     let ended = watch(client, member, &mut progress).await;
     progress.end();
     ended
 }
 
-async fn watch(client: &Client, member: &str, progress: &mut Progress<Obstacle>) -> Result<String, Error> {
+async fn watch(
+    client: &ClusterClient,
+    member: &str,
+    progress: &mut ProgressPrinter<RemainingTraffic>,
+) -> Result<String, CliError> {
     let (mut session, mut has_counted) = (None, false);
     let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
     loop {
         match view::look(client, &mut session).await {
             // Ignore a member's local view, because its connection count may be stale.
-            Ok(View { short, status }) if short.is_some() || !status.has_quorum() => {
+            Ok(FetchedStatus { cluster_error: short, status }) if short.is_some() || !status.has_quorum() => {
                 if answered.elapsed() > SILENCE_LIMIT {
                     return Err(short.unwrap_or_else(|| no_majority(&status)));
                 }
@@ -68,16 +72,16 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress<Obstacle>)
                 }
                 let state = found.relay.clone().unwrap_or_default();
                 if state.connections > 0 {
-                    progress.tell(Obstacle::Connections, &still_serves(member, &state));
+                    progress.tell(RemainingTraffic::Connections, &still_serves(member, &state));
                     (last, known) = (state, answered);
                 } else if state.has_traffic {
                     let onward = forwarding(found).map(|to| format!(", and are forwarded to {to}"));
                     let line =
                         format!("clients' packets still enter at {member}{}", onward.unwrap_or_default());
-                    progress.tell(Obstacle::Packets, &line);
+                    progress.tell(RemainingTraffic::Packets, &line);
                 } else if found.reachable && found.gets_elastic_ip_clients {
                     let line = format!("the clients of an Elastic IP may still arrive at {member}");
-                    progress.tell(Obstacle::Packets, &line);
+                    progress.tell(RemainingTraffic::Packets, &line);
                 } else if known == answered || known.elapsed() > SILENCE_LIMIT {
                     return Ok(lost(&last, found));
                 }
@@ -96,15 +100,15 @@ fn still_serves(member: &str, state: &RelayState) -> String {
 
 /// Returns the error for a drained member whose vipd does not respond. With zonal routing there is no earlier
 /// connection count to fall back on, because a member starts counting only after it has lost its route tables.
-fn uncounted(member: &str) -> Error {
+fn uncounted(member: &str) -> CliError {
     let cause =
         format!("{member} is drained, but its vipd does not answer, so its connections cannot be counted");
-    Error::new(Kind::Failed, cause, "if its host runs, start vipd there and repeat the command")
+    CliError::new(CliErrorKind::Failed, cause, "if its host runs, start vipd there and repeat the command")
 }
 
-fn no_majority(status: &Status) -> Error {
+fn no_majority(status: &Status) -> CliError {
     let cause = format!("{} has no majority, and does not know what the others serve", status.seen_by);
-    Error::new(Kind::NoQuorum, cause, "run it on another member, or name one: --endpoint URL")
+    CliError::new(CliErrorKind::NoQuorum, cause, "run it on another member, or name one: --endpoint URL")
 }
 
 /// Returns a note on why the connections counted in `last` were reset, or an empty string if they closed normally.
@@ -128,17 +132,17 @@ fn lost(last: &RelayState, member: &Member) -> String {
     format!("; reset: {}, because {why}", render::connections(last.connections))
 }
 
-fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, Error> {
+fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, CliError> {
     let gone = || {
         let cause = format!("{member} is no longer a member of the cluster");
-        Error::new(Kind::Failed, cause, "vipctl member list shows the members")
+        CliError::new(CliErrorKind::Failed, cause, "vipctl member list shows the members")
     };
     status.members.iter().find(|m| m.name == member).ok_or_else(gone)
 }
 
 /// What keeps the member from being idle.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
+enum RemainingTraffic {
     Connections,
     Packets,
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
+use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::gate::{self, InServiceQuery};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::duration;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::clean;
 use vipd_api::advice::REFUSED_FILE;
 use vipd_api::proto::Member;
-use vipctl_common::console::{self, Output};
-use vipctl_common::duration;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::clean;
-use vipctl_admin_client::Client;
-use vipctl_admin_client::gate::{self, Question};
 
 /// Succeed once the asked member votes, has caught up, can serve everything declared and could start again
 ///
@@ -27,7 +27,7 @@ Examples:
   vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
   vipctl in-service --all --wait 5m
   systemctl reload haproxy && vipctl in-service --reloaded --all --wait 1m")]
-pub struct Arguments {
+pub struct InServiceArguments {
     /// Every member of the cluster. This also fails if drains leave only one member that may own the VIP
     #[arg(long)]
     all: bool,
@@ -44,7 +44,7 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Page<'a> {
+struct InServiceOutput<'a> {
     in_service: Vec<&'a str>,
     /// Those of them that take no clients until an operator undrains them.
     drained: Vec<&'a str>,
@@ -60,7 +60,11 @@ const NEWS_DELAY: Duration = Duration::from_millis(1_500);
 /// matters only with a rare check, or if a tool keeps reloading.
 const TRIAL_MAX: Duration = Duration::from_secs(10);
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: &InServiceArguments,
+) -> Result<ExitCode, CliError> {
     let until = Instant::now() + arguments.wait.unwrap_or_default();
     let mut trial_ends = Instant::now();
     if arguments.reloaded {
@@ -68,7 +72,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
         trial_ends = Instant::now() + NEWS_DELAY + TRIAL_MAX;
         sleep(detection.min(TRIAL_MAX)).await;
     }
-    let question = Question { all: arguments.all, votes: arguments.votes };
+    let question = InServiceQuery { all: arguments.all, votes: arguments.votes };
     let informed_at = Instant::now() + NEWS_DELAY;
     let members = loop {
         let is_informed = arguments.votes || Instant::now() >= informed_at;
@@ -83,27 +87,27 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
         }
     };
     match output {
-        Output::Table => {
+        OutputFormat::Table => {
             let shown = members
                 .iter()
                 .map(|m| if m.drained { format!("{} (drained)", m.name) } else { m.name.clone() });
             console::print(&format!("in service: {}\n", clean(&Vec::from_iter(shown).join(", "))))?;
         }
-        Output::Json => {
+        OutputFormat::Json => {
             let in_service = members.iter().map(|member| member.name.as_str()).collect();
             let drained =
                 members.iter().filter(|member| member.drained).map(|member| member.name.as_str()).collect();
-            console::print_json(&Page { in_service, drained })?;
+            console::print_json(&InServiceOutput { in_service, drained })?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Repeats `attempt` until it succeeds, until it fails for good, or until the time is up.
-async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, CliError>) -> Result<T, CliError> {
     loop {
         match attempt().await {
-            Err(error) if error.kind != Kind::Usage && Instant::now() + POLL_INTERVAL <= until => {
+            Err(error) if error.kind != CliErrorKind::Usage && Instant::now() + POLL_INTERVAL <= until => {
                 sleep(POLL_INTERVAL).await
             }
             result => return result,
@@ -112,13 +116,13 @@ async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, Error>) -
 }
 
 /// Fails unless HAProxy runs its files. Returns how long its health checks and agent checks can take to show a failure.
-async fn check_files(client: &Client) -> Result<Duration, Error> {
+async fn check_files(client: &ClusterClient) -> Result<Duration, CliError> {
     let deadline = client.deadline();
     let files = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?;
     if files.problem.is_empty() {
         Ok(Duration::from_millis(files.detection_ms))
     } else {
-        Err(Error::new(Kind::Refused, format!("not in service: {}", files.problem), REFUSED_FILE))
+        Err(CliError::new(CliErrorKind::Refused, format!("not in service: {}", files.problem), REFUSED_FILE))
     }
 }
 

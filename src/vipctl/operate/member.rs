@@ -4,14 +4,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::duration;
+use vipctl_common::error::CliError;
+use vipctl_common::render::{self, TableColumn, TextStyle, dash, tone};
 use vipd_api::proto::members_request::Change;
 use vipd_api::proto::{Member, Members, MembersRequest, Newcomer, Status};
 use vipd_api::words::MemberRole;
-use vipctl_common::console::{self, Output};
-use vipctl_common::duration;
-use vipctl_common::error::Error;
-use vipctl_common::render::{self, Column, Tone, dash, tone};
-use vipctl_admin_client::Client;
 use vipd_model::millis;
 
 use crate::moves;
@@ -26,13 +26,13 @@ Examples:
   vipctl member add az-d --peer 10.0.4.10:7400 && vipctl member promote az-d
   vipctl member replace az-c az-d --peer 10.0.4.10:7400
   vipctl member remove az-c")]
-pub struct Arguments {
+pub struct MemberArguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: MemberCommand,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum MemberCommand {
     /// List the members, and show which of them vote
     #[command(after_help = "Example:\n  vipctl member list -o json | jq '.members[] | select(.voter)'")]
     List,
@@ -47,7 +47,7 @@ enum Verb {
         #[arg(value_name = "NAME")]
         member: String,
         #[command(flatten)]
-        newcomer: New,
+        newcomer: NewMemberArguments,
         /// How long it may take, in addition to --timeout: 500ms, 10s, 2m
         #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse)]
         wait: Duration,
@@ -107,7 +107,7 @@ Examples:
         #[arg(value_name = "NEW")]
         new: Option<String>,
         #[command(flatten)]
-        newcomer: New,
+        newcomer: NewMemberArguments,
         /// If the cluster has no member OLD, add the new member and promote it
         #[arg(long)]
         or_add: bool,
@@ -122,7 +122,7 @@ Examples:
 
 /// The initial settings of a new member. They apply until the member reports the settings from its own `vipd.toml`.
 #[derive(Args)]
-struct New {
+struct NewMemberArguments {
     /// The address at which the other members reach it
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
@@ -137,25 +137,31 @@ struct New {
     priority: Option<u32>,
 }
 
-impl New {
+impl NewMemberArguments {
     fn named(self, name: String) -> Newcomer {
-        let New { peer, admin, witness, priority } = self;
+        let NewMemberArguments { peer, admin, witness, priority } = self;
         Newcomer { name, peer, admin, witness, priority }
     }
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: MemberArguments,
+) -> Result<ExitCode, CliError> {
     let ask = |change: Change, member: String| MembersRequest {
         change: change.into(),
         member,
         ..MembersRequest::default()
     };
     let (request, wait, words) = match arguments.verb {
-        Verb::List => return list(client, output).await,
-        Verb::Remove { member, if_present: true, .. } if !is_present(client, &member).await? => {
+        MemberCommand::List => return list(client, output).await,
+        MemberCommand::Remove { member, if_present: true, .. } if !is_present(client, &member).await? => {
             return nothing_to_do(client, output, &member).await;
         }
-        Verb::Replace { old, new, newcomer, or_add: true, wait, .. } if !is_present(client, &old).await? => {
+        MemberCommand::Replace { old, new, newcomer, or_add: true, wait, .. }
+            if !is_present(client, &old).await? =>
+        {
             let name = new.unwrap_or(old);
             if !is_present(client, &name).await? {
                 let newcomer = Some(newcomer.named(name.clone()));
@@ -163,22 +169,22 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
             }
             (ask(Change::Promote, name.clone()), wait, format!("{name} is added, and votes"))
         }
-        Verb::Add { member, newcomer, wait } => {
+        MemberCommand::Add { member, newcomer, wait } => {
             let words = format!(
                 "{member} gets the log, as a learner: vipctl member promote {member} makes it a voter"
             );
             let newcomer = Some(newcomer.named(member));
             (MembersRequest { newcomer, ..ask(Change::Add, String::new()) }, wait, words)
         }
-        Verb::Promote { member, wait } => {
+        MemberCommand::Promote { member, wait } => {
             let words = format!("{member} votes");
             (ask(Change::Promote, member), wait, words)
         }
-        Verb::Remove { member, force, wait, .. } => {
+        MemberCommand::Remove { member, force, wait, .. } => {
             let words = format!("{member} is out of the cluster: stop its vipd");
             (MembersRequest { force, ..ask(Change::Remove, member) }, wait, words)
         }
-        Verb::Replace { old, new, newcomer, force, wait, .. } => {
+        MemberCommand::Replace { old, new, newcomer, force, wait, .. } => {
             let words = match &new {
                 Some(new) if *new != old => format!("{new} is in the place of {old}: stop the vipd of {old}"),
                 Some(_) | None => format!("{old} is at {}", newcomer.peer),
@@ -190,13 +196,17 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     let members = change(client, request, wait).await?;
     output.print(&members, || {
         let moved = members.last_move.as_ref().map_or_default(moves::whole_move);
-        format!("{moved}{}\n{}", tone(Tone::Good, &words), warnings(&members))
+        format!("{moved}{}\n{}", tone(TextStyle::Good, &words), warnings(&members))
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Makes one change, and warns if it has reset connections.
-async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Result<Members, Error> {
+async fn change(
+    client: &ClusterClient,
+    request: MembersRequest,
+    wait: Duration,
+) -> Result<Members, CliError> {
     let mut session = client.connect(client.deadline()).await?;
     let is_removal = match request.change() {
         Change::Remove => true,
@@ -215,7 +225,7 @@ async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Res
 }
 
 /// Returns true if the cluster has a member `name`.
-pub(crate) async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
+pub(crate) async fn is_present(client: &ClusterClient, name: &str) -> Result<bool, CliError> {
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
     // Without a quorum the list may be old. The change itself then reports the missing quorum.
@@ -224,8 +234,12 @@ pub(crate) async fn is_present(client: &Client, name: &str) -> Result<bool, Erro
 }
 
 /// Ends a command with `--if-present` for a member that is absent. JSON output is the list of the members.
-pub(crate) async fn nothing_to_do(client: &Client, output: Output, name: &str) -> Result<ExitCode, Error> {
-    if output == Output::Json {
+pub(crate) async fn nothing_to_do(
+    client: &ClusterClient,
+    output: OutputFormat,
+    name: &str,
+) -> Result<ExitCode, CliError> {
+    if output == OutputFormat::Json {
         return list(client, output).await;
     }
     console::print(&format!("{} is not a member, so nothing was changed\n", render::clean(name)))?;
@@ -247,7 +261,7 @@ fn resets(status: &Status, member: &str) -> Option<String> {
     })
 }
 
-async fn list(client: &Client, output: Output) -> Result<ExitCode, Error> {
+async fn list(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let request = MembersRequest { change: Change::List.into(), ..MembersRequest::default() };
@@ -260,22 +274,22 @@ async fn list(client: &Client, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-const COLUMNS: &[Column] = &[
-    Column::left("NAME"),
-    Column::left("IN THE CLUSTER"),
-    Column::right("PRIORITY"),
-    Column::left("ZONE"),
-    Column::left("PEER"),
-    Column::left("ADMIN"),
-    Column::right("LAG"),
-    Column::left("DIRECTORY"),
+const COLUMNS: &[TableColumn] = &[
+    TableColumn::left("NAME"),
+    TableColumn::left("IN THE CLUSTER"),
+    TableColumn::right("PRIORITY"),
+    TableColumn::left("ZONE"),
+    TableColumn::left("PEER"),
+    TableColumn::left("ADMIN"),
+    TableColumn::right("LAG"),
+    TableColumn::left("DIRECTORY"),
 ];
 
 fn page(members: &Members) -> String {
     let changing = if members.changing {
         format!(
             "  {} a change of the voters is half done: keep every host until the owner has completed it\n",
-            tone(Tone::Warn, "!")
+            tone(TextStyle::Warn, "!")
         )
     } else {
         String::new()
@@ -290,14 +304,14 @@ fn warnings(members: &Members) -> String {
 
 fn row(m: &Member) -> Vec<String> {
     let part = match (m.role(), m.voter, m.witness) {
-        (MemberRole::Removed, _, _) => tone(Tone::Bad, "removed"),
+        (MemberRole::Removed, _, _) => tone(TextStyle::Bad, "removed"),
         (_, true, true) => "witness".to_owned(),
         (_, true, false) => "voter".to_owned(),
-        (_, false, _) => tone(Tone::Warn, "learner"),
+        (_, false, _) => tone(TextStyle::Warn, "learner"),
     };
-    let lag = if m.reachable { m.lag.to_string() } else { tone(Tone::Bad, "silent") };
+    let lag = if m.reachable { m.lag.to_string() } else { tone(TextStyle::Bad, "silent") };
     let priority = m.priority.to_string();
     let texts = [&m.zone, &m.peer, &m.admin].map(|text| dash(text));
     let [zone, peer, admin] = texts;
-    vec![tone(Tone::Bold, &m.name), part, priority, zone, peer, admin, lag, dash(&m.incarnation)]
+    vec![tone(TextStyle::Bold, &m.name), part, priority, zone, peer, admin, lag, dash(&m.incarnation)]
 }

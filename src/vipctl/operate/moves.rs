@@ -1,7 +1,7 @@
 //! Formats a move: its summary, its times, and the waterfall chart of its phases.
 
+use vipctl_common::render::{TextStyle, clean, tone};
 use vipd_api::proto::Move;
-use vipctl_common::render::{Tone, clean, tone};
 use vipd_model::{MoveKind, WallMs};
 
 /// Formats a move as a summary line, followed by a waterfall chart of its phases.
@@ -16,7 +16,7 @@ pub(crate) fn move_in_words(m: &Move) -> String {
         None if m.kind == MoveKind::First.into_str() => "owner".to_owned(),
         None => "to".to_owned(),
     };
-    let mut words = format!("{} {from} {}", move_kind(m), tone(Tone::Bold, &m.to));
+    let mut words = format!("{} {from} {}", move_kind(m), tone(TextStyle::Bold, &m.to));
     if !m.resources.is_empty() {
         let more = if m.resources_left_out > 0 {
             format!(" and {} more", m.resources_left_out)
@@ -39,7 +39,7 @@ pub(crate) fn move_in_words(m: &Move) -> String {
 
 /// Formats the move's kind: `failover`, `switchover`, `first` or `reassignment`. A failover gets the warning colour.
 pub(crate) fn move_kind(m: &Move) -> String {
-    tone(if m.kind == MoveKind::Failover.into_str() { Tone::Warn } else { Tone::Good }, &m.kind)
+    tone(if m.kind == MoveKind::Failover.into_str() { TextStyle::Warn } else { TextStyle::Good }, &m.kind)
 }
 
 // The width of a full bar. Together with the phase's name and duration, a line of the waterfall is 68 columns wide.
@@ -78,7 +78,7 @@ pub(crate) fn waterfall(m: &Move) -> String {
         let bar = if length == 0 { "▏".into() } else { "█".repeat(length) };
         let rest = BAR_WIDTH.saturating_sub(start + length.max(1));
         let (before, after) = (" ".repeat(start), " ".repeat(rest));
-        let bar = tone(Tone::Bar, &bar);
+        let bar = tone(TextStyle::Bar, &bar);
         lines.push_str(&format!("  {name:<8}{before}{bar}{after} {:>9}\n", ms(took)));
     }
     lines

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::CliError;
+use vipctl_common::render::{TextStyle, tone};
 use vipd_api::proto::{OrderRequest, StandingOrders};
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::Error;
-use vipctl_common::render::{Tone, tone};
-use vipctl_admin_client::{Client, Session};
 use vipd_model::millis;
 
 use crate::moves;
@@ -21,13 +21,17 @@ pub(crate) use vipd_api::proto::order_request::Order;
 /// The VIP does not move, unless policy.failback is on and the member has the highest priority.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl undrain az-a")]
-pub struct Undrain {
+pub struct UndrainArguments {
     /// The member, as vipctl status names it
     #[arg(value_name = "NAME")]
     member: String,
 }
 
-pub async fn undrain(client: &Client, output: Output, arguments: &Undrain) -> Result<ExitCode, Error> {
+pub async fn undrain(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: &UndrainArguments,
+) -> Result<ExitCode, CliError> {
     let member = &arguments.member;
     give(client, output, request(Order::Undrain, member), &format!("{member} may own the VIP")).await
 }
@@ -38,9 +42,9 @@ pub async fn undrain(client: &Client, output: Output, arguments: &Undrain) -> Re
 /// still happens, and an owner whose vipd is stopped still hands over.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl pause")]
-pub struct Pause {}
+pub struct PauseArguments {}
 
-pub async fn pause(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub async fn pause(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "the cluster is paused: the VIP stays, unless its owner dies or stops, until vipctl resume";
     give(client, output, request(Order::Pause, ""), words).await
 }
@@ -50,9 +54,9 @@ pub async fn pause(client: &Client, output: Output) -> Result<ExitCode, Error> {
 /// A move that had to wait, for instance away from an unhealthy owner, happens at once.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl resume")]
-pub struct Resume {}
+pub struct ResumeArguments {}
 
-pub async fn resume(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub async fn resume(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "the cluster is not paused: the VIP moves when it has to";
     give(client, output, request(Order::Resume, ""), words).await
 }
@@ -63,9 +67,9 @@ pub async fn resume(client: &Client, output: Output) -> Result<ExitCode, Error> 
 /// Elastic IPs evenly with zonal routing, and brings them to the owner with single routing.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl rebalance")]
-pub struct Rebalance {}
+pub struct RebalanceArguments {}
 
-pub async fn rebalance(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub async fn rebalance(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "if an Elastic IP is out of place, it moves now: vipctl routes shows where each one is";
     give(client, output, request(Order::Rebalance, ""), words).await
 }
@@ -77,31 +81,31 @@ pub(crate) fn request(order: Order, member: &str) -> OrderRequest {
 
 /// Sends an order to the cluster and prints the result.
 async fn give(
-    client: &Client,
-    output: Output,
+    client: &ClusterClient,
+    output: OutputFormat,
     request: OrderRequest,
     words: &str,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, CliError> {
     show(output, &ask(client, request, None).await?, words)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends an order, such as drain or pause, to the cluster. `wait` is added to `--timeout`.
 pub(crate) async fn ask(
-    client: &Client,
+    client: &ClusterClient,
     request: OrderRequest,
     wait: Option<Duration>,
-) -> Result<StandingOrders, Error> {
+) -> Result<StandingOrders, CliError> {
     send(client, client.connect(client.deadline()).await?, request, wait).await
 }
 
 /// Like [`ask`], on an open `session`.
 pub(crate) async fn send(
-    client: &Client,
-    mut session: Session,
+    client: &ClusterClient,
+    mut session: AdminSession,
     request: OrderRequest,
     wait: Option<Duration>,
-) -> Result<StandingOrders, Error> {
+) -> Result<StandingOrders, CliError> {
     let within = wait.unwrap_or_else(|| client.patience());
     let wait_ms = millis(within);
     let deadline = client.deadline() + wait.unwrap_or_default();
@@ -109,14 +113,14 @@ pub(crate) async fn send(
 }
 
 /// Prints the message `words`. With JSON output, prints all active orders instead.
-pub(crate) fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
+pub(crate) fn show(output: OutputFormat, orders: &StandingOrders, words: &str) -> Result<(), CliError> {
     match output {
-        Output::Table => {
+        OutputFormat::Table => {
             let moved = orders.last_move.as_ref().map(moves::whole_move);
-            console::print(&format!("{}{}\n", moved.unwrap_or_default(), tone(Tone::Good, words)))?;
+            console::print(&format!("{}{}\n", moved.unwrap_or_default(), tone(TextStyle::Good, words)))?;
             console::warn(&orders.warnings);
         }
-        Output::Json => console::print_json(orders)?,
+        OutputFormat::Json => console::print_json(orders)?,
     }
     Ok(())
 }

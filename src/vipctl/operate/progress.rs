@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use vipd_api::proto::Status;
+use vipctl_admin_client::ClusterClient;
 use vipctl_common::console;
-use vipctl_admin_client::Client;
+use vipd_api::proto::Status;
 
 use crate::view;
 
@@ -23,12 +23,12 @@ const USUAL_ROUTES: usize = 40;
 const WAIT_PER_ROUTE: Duration = Duration::from_millis(400);
 
 /// `T` tells the kinds of line apart.
-pub(crate) struct Progress<T> {
+pub(crate) struct ProgressPrinter<T> {
     is_terminal: bool,
     told: Option<(T, Instant)>,
 }
 
-impl<T: Copy + PartialEq> Progress<T> {
+impl<T: Copy + PartialEq> ProgressPrinter<T> {
     pub(crate) fn new() -> Self {
         Self { is_terminal: console::errors_on_a_terminal(), told: None }
     }
@@ -62,8 +62,8 @@ pub(crate) fn wait_for_routes(status: Option<&Status>) -> Duration {
 }
 
 /// Awaits `request`, and shows meanwhile how many routes have yet to move.
-pub(crate) async fn while_routes_move<T>(client: &Client, request: impl Future<Output = T>) -> T {
-    let mut progress = Progress::new();
+pub(crate) async fn while_routes_move<T>(client: &ClusterClient, request: impl Future<Output = T>) -> T {
+    let mut progress = ProgressPrinter::new();
     let answer = tokio::select! {
         answer = request => answer,
         never = show_routes(client, &mut progress) => match never {},
@@ -72,7 +72,7 @@ pub(crate) async fn while_routes_move<T>(client: &Client, request: impl Future<O
     answer
 }
 
-async fn show_routes(client: &Client, progress: &mut Progress<()>) -> std::convert::Infallible {
+async fn show_routes(client: &ClusterClient, progress: &mut ProgressPrinter<()>) -> std::convert::Infallible {
     let mut session = None;
     loop {
         sleep(LOOK_INTERVAL).await;

@@ -4,14 +4,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render;
+use vipctl_common::shell::{in_shell, shell_word};
 use vipd_api::proto::{Member, Route, Status, VipRoutes};
 use vipd_api::rescue;
 use vipd_api::words::{HealthState, RouteState};
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render;
-use vipctl_common::shell::{in_shell, shell_word};
-use vipctl_admin_client::Client;
 use vipd_config::region_of_zone;
 use vipd_runtime::HostPort;
 
@@ -29,10 +29,10 @@ use vipd_runtime::HostPort;
 #[command(after_help = "\
 Example:
   ssh 10.0.3.10 sudo vipctl rescue >rescue.sh && sh rescue.sh")]
-pub struct Arguments {}
+pub struct RescueArguments {}
 
 #[derive(Serialize)]
-struct Page<'a> {
+struct RescueOutput<'a> {
     member: &'a str,
     /// The commands to run first, on a machine with the AWS CLI.
     aws: Vec<String>,
@@ -43,13 +43,13 @@ struct Page<'a> {
     peer: &'a str,
 }
 
-impl<'a> Page<'a> {
+impl<'a> RescueOutput<'a> {
     fn new(member: &'a Member) -> Self {
         Self { member: &member.name, aws: Vec::new(), host: Vec::new(), peer: &member.peer }
     }
 }
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let deadline = client.deadline();
     // `connect` prefers a member that has a quorum, because the cluster's plan counts for more than one member's.
     let mut session = client.connect(deadline).await?;
@@ -63,21 +63,21 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
 }
 
 /// Plans the calls that the owner would make. The members add the addresses themselves, because they have a majority.
-fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
+fn for_the_owner(status: &Status) -> Result<RescueOutput<'_>, CliError> {
     let Some(owner) = status.members.iter().find(|m| Some(&m.name) == status.owner.as_ref()) else {
         let cause = "the cluster has a majority, but has not chosen an owner yet";
-        return Err(Error::new(Kind::Refused, cause, "vipctl status says why"));
+        return Err(CliError::new(CliErrorKind::Refused, cause, "vipctl status says why"));
     };
     if !rescue::is_owner_blocked(status) {
         let cause =
             "the cluster has a majority and no trouble with EC2, so it would undo a change of the routes";
-        return Err(Error::new(
-            Kind::Refused,
+        return Err(CliError::new(
+            CliErrorKind::Refused,
             cause,
             "see vipctl status. To move the VIP: vipctl transfer-leader",
         ));
     }
-    let mut page = Page::new(owner);
+    let mut page = RescueOutput::new(owner);
     for vip in &status.vips {
         for route in vip.routes.iter().filter(|route| !route.is_absent) {
             let assignee = || assignee_of(status, vip, route, &owner.name);
@@ -99,7 +99,7 @@ fn assignee_of<'a>(
     vip: &VipRoutes,
     route: &Route,
     owner: &str,
-) -> Result<&'a Member, Error> {
+) -> Result<&'a Member, CliError> {
     let chosen = route.member.as_deref().unwrap_or(owner);
     let follows_owner = route.zone.is_none() && vip.allocation.is_none();
     let fit = status.members.iter().filter(|m| m.reachable && rescue::can_serve(m) && !follows_owner);
@@ -107,16 +107,20 @@ fn assignee_of<'a>(
 }
 
 /// Plans the commands that give all clients to the member that has reported `status`.
-fn for_the_survivor(status: &Status) -> Result<Page<'_>, Error> {
+fn for_the_survivor(status: &Status) -> Result<RescueOutput<'_>, CliError> {
     let me = fit_member(status, &status.seen_by)?;
     if me.on_quorum_loss == "release" && status.owner.as_ref() == Some(&me.name) {
         let cause = format!(
             "{} would remove the address again, because policy.on_quorum_loss is \"release\"",
             me.name
         );
-        return Err(Error::new(Kind::Refused, cause, rescue::keep_the_address(status.set_up_by_init)));
+        return Err(CliError::new(
+            CliErrorKind::Refused,
+            cause,
+            rescue::keep_the_address(status.set_up_by_init),
+        ));
     }
-    let mut page = Page::new(me);
+    let mut page = RescueOutput::new(me);
     for vip in &status.vips {
         match &vip.allocation {
             Some(allocation) => page.aws.push(associate(me, allocation)?),
@@ -130,7 +134,7 @@ fn for_the_survivor(status: &Status) -> Result<Page<'_>, Error> {
 }
 
 /// Returns the member `name`. Fails if it could not serve the clients.
-fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, Error> {
+fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, CliError> {
     let (cause, next) = match status.members.iter().find(|m| m.name == name) {
         Some(member) if rescue::can_serve(member) => return Ok(member),
         Some(member) if member.health() == HealthState::Unhealthy => (
@@ -142,7 +146,7 @@ fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, Error> {
             "run this on a host with HAProxy",
         ),
     };
-    Err(Error::new(Kind::Refused, cause, next))
+    Err(CliError::new(CliErrorKind::Refused, cause, next))
 }
 
 fn ec2(assignee: &Member, arguments: &[&str]) -> String {
@@ -157,12 +161,12 @@ fn point(assignee: &Member, vip: &VipRoutes, route: &Route) -> String {
     ec2(assignee, &[call, "--route-table-id", &route.route_table, option, &vip.address])
 }
 
-fn associate(assignee: &Member, allocation: &str) -> Result<String, Error> {
+fn associate(assignee: &Member, allocation: &str) -> Result<String, CliError> {
     let pair =
         assignee.configured_elastic_ips.iter().zip(&assignee.private_ips).find(|(id, _)| *id == allocation);
     let (_, address) = pair.ok_or_else(|| {
         let cause = format!("{} has no secondary address for {allocation}", assignee.name);
-        Error::new(Kind::Refused, cause, "vipctl doctor says how to give it one")
+        CliError::new(CliErrorKind::Refused, cause, "vipctl doctor says how to give it one")
     })?;
     Ok(ec2(
         assignee,
@@ -195,7 +199,7 @@ const NEXT_STEP: [&str; 3] = [
 
 /// Builds the rescue script. The script continues after an error, so that one failing route table does not block the
 /// others. It exits with a non-zero status if any command failed.
-fn script(page: &Page<'_>) -> String {
+fn script(page: &RescueOutput<'_>) -> String {
     let host = HostPort::parse(page.peer).map_or_else(|| page.peer.to_owned(), |peer| peer.host);
     let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", shell_word(&host)));
     let commands = page.aws.iter().cloned().chain(over_ssh).map(|command| format!("{command} || failed=1"));

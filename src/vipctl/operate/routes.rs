@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use vipctl_common::console::Output;
-use vipctl_common::error::Error;
-use vipctl_admin_client::Client;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::CliError;
 
 use crate::status::page;
 use crate::view;
@@ -19,9 +19,9 @@ use crate::view;
 Examples:
   vipctl routes
   vipctl routes -o json | jq -e 'all(.[].routes[]; .in_sync)'")]
-pub struct Arguments {}
+pub struct RoutesArguments {}
 
-pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let view = view::look(client, &mut None).await?;
     let status = &view.status;
     output.print(&status.vips, || page::route_table(status) + &page::route_errors(status, &[]))?;

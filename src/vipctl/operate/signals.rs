@@ -1,23 +1,23 @@
 //! Catches the signals that would terminate a command in the middle of its work, such as a drill while a member is drained.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 
-/// The signal handlers. A signal that arrives outside [`Signals::unless_received`] stays pending, and cancels the next
+/// The signal handlers. A signal that arrives outside [`InterruptSignals::unless_received`] stays pending, and cancels the next
 /// call.
-pub(crate) struct Signals {
+pub(crate) struct InterruptSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
-    interrupted: Error,
+    interrupted: CliError,
 }
 
-impl Signals {
+impl InterruptSignals {
     /// `interrupted` is the error that a signal causes.
-    pub(crate) fn catch(interrupted: Error) -> Result<Self, Error> {
+    pub(crate) fn catch(interrupted: CliError) -> Result<Self, CliError> {
         let catch = |kind| {
             signal(kind).map_err(|error| {
-                Error::new(Kind::Failed, format!("cannot wait for ^C: {error}"), "try again")
+                CliError::new(CliErrorKind::Failed, format!("cannot wait for ^C: {error}"), "try again")
             })
         };
         Ok(Self {
@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    pub(crate) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub(crate) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CliError> {
         tokio::select! {
             // Ctrl-C terminates the child processes too. Report the signal, and not their failure.
             biased;

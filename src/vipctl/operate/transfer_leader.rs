@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use vipd_api::proto::{Move, Right, TransferLeaderRequest, TransferLeaderResponse};
-use vipctl_common::console::{self, Output};
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::duration;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{self, Tone, tone};
-use vipctl_admin_client::Client;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{self, TextStyle, tone};
+use vipd_api::proto::{Move, Right, TransferLeaderRequest, TransferLeaderResponse};
 use vipd_model::millis;
 
 use crate::{moves, progress};
@@ -23,7 +23,7 @@ use crate::{moves, progress};
 Examples:
   vipctl transfer-leader --dry-run
   vipctl transfer-leader --to az-b --wait 30s")]
-pub struct Arguments {
+pub struct TransferLeaderArguments {
     /// The new owner of the VIP
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
@@ -41,10 +41,14 @@ pub struct Arguments {
     force: bool,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: TransferLeaderArguments,
+) -> Result<ExitCode, CliError> {
     if let Some(name) = &arguments.bare_name {
         let cause = format!("unexpected argument '{name}': the new owner is named by --to");
-        return Err(Error::new(Kind::Usage, cause, format!("vipctl transfer-leader --to {name}")));
+        return Err(CliError::new(CliErrorKind::Usage, cause, format!("vipctl transfer-leader --to {name}")));
     }
     let mut session = client.connect(client.deadline()).await?;
     let wait = arguments.wait.unwrap_or_else(|| progress::wait_for_routes(session.local.as_ref()));
@@ -58,12 +62,13 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     let answer = progress::while_routes_move(client, session.transfer_leader(request, deadline)).await?;
     let last_move = answer.last_move.clone().ok_or_else(|| {
         let next = "see vipctl history -n 1";
-        Error::new(Kind::Failed, format!("{}: answered without a move", session.endpoint), next)
+        CliError::new(CliErrorKind::Failed, format!("{}: answered without a move", session.endpoint), next)
     })?;
     if arguments.dry_run {
         let TransferLeaderResponse { dry_run, rights, not_asked, warnings, .. } = &answer;
-        let page = Would { last_move: &last_move, dry_run: *dry_run, rights, not_asked, warnings };
-        output.print(&page, || would(&page))?;
+        let page =
+            TransferPreviewOutput { last_move: &last_move, dry_run: *dry_run, rights, not_asked, warnings };
+        output.print(&page, || preview_text(&page))?;
     } else {
         output.print(&last_move, || moves::whole_move(&last_move))?;
         console::warn(&answer.warnings);
@@ -73,7 +78,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
 
 /// The result of a dry run: the move that would happen, and what is known about the target's permissions.
 #[derive(Serialize)]
-struct Would<'a> {
+struct TransferPreviewOutput<'a> {
     #[serde(flatten)]
     last_move: &'a Move,
     dry_run: bool,
@@ -82,15 +87,15 @@ struct Would<'a> {
     warnings: &'a [String],
 }
 
-fn would(page: &Would<'_>) -> String {
-    let &Would { last_move: m, rights, not_asked, warnings, .. } = page;
+fn preview_text(page: &TransferPreviewOutput<'_>) -> String {
+    let &TransferPreviewOutput { last_move: m, rights, not_asked, warnings, .. } = page;
     let mut text = format!("would move: {}\n", moves::move_in_words(m));
     for right in rights {
         let table = render::clean(&right.route_table);
         let said = if right.allowed {
             format!("{} may change it, EC2 said {} s ago (DryRun)", render::clean(&m.to), right.age_ms / 1000)
         } else {
-            tone(Tone::Bad, &right.error)
+            tone(TextStyle::Bad, &right.error)
         };
         text.push_str(&format!("  {table}  {said}\n"));
     }
@@ -100,6 +105,6 @@ fn would(page: &Would<'_>) -> String {
     for warning in warnings {
         text.push_str(&format!("  {}", render::warning(warning)));
     }
-    text.push_str(&format!("{}\n", tone(Tone::Dim, "nothing was changed")));
+    text.push_str(&format!("{}\n", tone(TextStyle::Dim, "nothing was changed")));
     text
 }

@@ -2,63 +2,67 @@
 
 use std::process::ExitCode;
 
+use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::problem;
 use vipd_api::proto::{Problem, Status};
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_admin_client::{Client, Session};
 
 /// The result of a status query, which may be incomplete.
-pub(crate) struct View {
+pub(crate) struct FetchedStatus {
     pub status: Status,
     /// The error that prevented fetching the cluster's status. If it is set, `status` is only one member's view.
-    pub short: Option<Error>,
+    pub cluster_error: Option<CliError>,
 }
 
 /// Fetches the cluster's status. If the leader does not respond, falls back to the local view of the connected member. An
 /// existing `session` is tried first, and dropped if it fails.
-pub(crate) async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
+pub(crate) async fn look(
+    client: &ClusterClient,
+    session: &mut Option<AdminSession>,
+) -> Result<FetchedStatus, CliError> {
     if let Some(mut kept) = session.take()
         && let Ok(status) = kept.status(client.short_deadline()).await
     {
         *session = Some(kept);
-        return Ok(View { status, short: None });
+        return Ok(FetchedStatus { status, cluster_error: None });
     }
     let deadline = client.deadline();
     let mut reached = client.connect(deadline).await?;
     match reached.status(deadline).await {
         Ok(status) => {
             *session = Some(reached);
-            Ok(View { status, short: None })
+            Ok(FetchedStatus { status, cluster_error: None })
         }
         Err(short) => {
             let Some(mut status) = reached.local.take() else {
                 return Err(short);
             };
             let summary = format!("only {}'s own view", status.seen_by);
-            status.add_problem(Problem::new(problem::Kind::OwnViewOnly, summary).because(&short.cause));
-            Ok(View { status, short: Some(short) })
+            status
+                .add_problem(Problem::new(problem::ProblemKind::OwnViewOnly, summary).because(&short.cause));
+            Ok(FetchedStatus { status, cluster_error: Some(short) })
         }
     }
 }
 
-impl View {
+impl FetchedStatus {
     /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
     /// that message, so that a calling program receives exactly one value.
-    pub(crate) fn finish(&self, output: Output) -> ExitCode {
+    pub(crate) fn finish(&self, output: OutputFormat) -> ExitCode {
         let no_quorum = || {
             let cause = format!("{} has no majority", self.status.cluster);
             let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
-            Error::new(Kind::NoQuorum, cause, next)
+            CliError::new(CliErrorKind::NoQuorum, cause, next)
         };
-        let lacking = match &self.short {
+        let lacking = match &self.cluster_error {
             Some(short) => Some(short.clone()),
             None => (!self.status.has_quorum()).then(no_quorum),
         };
         let Some(lacking) = lacking else {
             return ExitCode::SUCCESS;
         };
-        if output == Output::Table {
+        if output == OutputFormat::Table {
             console::report(&lacking, output);
         }
         lacking.kind.exit_code()

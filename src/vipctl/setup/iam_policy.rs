@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
-use vipd_api::config_drift::{Difference, Setting, differences};
-use vipd_api::proto::{IamPolicies, Status};
-use vipctl_common::error::{Error, Kind};
+use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{console, json, render};
-use vipctl_admin_client::{Client, Global};
-use vipd_config::iam::{Policies, Whereabouts};
+use vipd_api::config_drift::{SettingDifference, SharedSetting, differences};
+use vipd_api::proto::{IamPolicies, Status};
+use vipd_config::iam::{ArnComponents, IamPolicySet};
 use vipd_config::{Config, region_of_zone};
 
 /// Print the smallest AWS policy for this configuration, as JSON
@@ -30,7 +30,7 @@ Examples:
   vipctl iam-policy > policy.json
   vipctl iam-policy --config vipd.toml --region eu-west-1 --account 123456789012
   aws iam put-role-policy --role-name vipd --policy-name vipd --policy-document file://policy.json")]
-pub struct Arguments {
+pub struct IamPolicyArguments {
     /// Make it from this file, without asking a member
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub struct Arguments {
     account: Option<String>,
     /// Print only the policy of this role
     #[arg(long, value_enum)]
-    role: Option<Role>,
+    role: Option<IamRoleKind>,
 }
 
 /// Parses a region, which must be spelled as in an ARN. A policy with any other spelling would match nothing.
@@ -67,18 +67,18 @@ fn account(text: &str) -> Result<String, String> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Role {
+enum IamRoleKind {
     /// The role of the members' instances
     Instance,
     /// The role in aws.assume_role_arn
     Routes,
 }
 
-pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(global: &GlobalArguments, arguments: IamPolicyArguments) -> Result<ExitCode, CliError> {
     let policies = match &arguments.config {
         Some(_) => of_file(&arguments)?,
         None => {
-            let client = Client::new(global)?;
+            let client = ClusterClient::new(global)?;
             let deadline = client.deadline();
             let mut session = client.connect(deadline).await?;
             let policies = session.iam_policies(deadline).await?;
@@ -87,12 +87,12 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
         }
     };
     let text = match (arguments.role, policies.routes) {
-        (Some(Role::Routes), None) => {
+        (Some(IamRoleKind::Routes), None) => {
             let cause = "aws.assume_role_arn is not set: there is one role only";
-            return Err(Error::new(Kind::Refused, cause, "leave --role away"));
+            return Err(CliError::new(CliErrorKind::Refused, cause, "leave --role away"));
         }
-        (Some(Role::Routes), Some(routes)) => routes,
-        (Some(Role::Instance), _) | (None, None) => policies.instance,
+        (Some(IamRoleKind::Routes), Some(routes)) => routes,
+        (Some(IamRoleKind::Instance), _) | (None, None) => policies.instance,
         (None, Some(routes)) => {
             let inside = |text: &str| text.replace('\n', "\n  ");
             format!(
@@ -109,7 +109,9 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
 /// Returns warnings if `policies` may be incomplete. `status` is the local status of the member that generated them.
 fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
     let Some(status) = status else { return String::new() };
-    let matters = |difference: &Difference| matches!(difference.what, Setting::Tables | Setting::ElasticIps);
+    let matters = |difference: &SettingDifference| {
+        matches!(difference.what, SharedSetting::Tables | SharedSetting::ElasticIps)
+    };
     let warnings = differences(&status.members).into_iter().filter(matters);
     let mut lines: Vec<String> = warnings
         .map(|difference| format!("warning: the policy may not fit every member: {difference}"))
@@ -143,22 +145,22 @@ fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
 /// those policies differ from `in_force`.
 fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -> Option<PathBuf> {
     let (file, config) = file_of(dir, cluster)?;
-    let of_file = texts(&config.iam_policies(&Whereabouts::default())).ok()?;
-    let essence = |policies| grants(policies).into_iter().map(Grant::anywhere).collect::<BTreeSet<_>>();
+    let of_file = texts(&config.iam_policies(&ArnComponents::default())).ok()?;
+    let essence = |policies| grants(policies).into_iter().map(IamGrant::anywhere).collect::<BTreeSet<_>>();
     (essence(&of_file) != essence(in_force)).then_some(file)
 }
 
 /// A single permission in a policy: one action on one resource.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Grant {
+pub(crate) struct IamGrant {
     action: String,
     resource: String,
-    condition: Condition,
+    condition: IamCondition,
 }
 
-type Condition = BTreeMap<String, BTreeMap<String, String>>;
+type IamCondition = BTreeMap<String, BTreeMap<String, String>>;
 
-impl Grant {
+impl IamGrant {
     /// Returns the action, the resource and any condition as JSON, separated by spaces.
     pub(crate) fn line(&self) -> String {
         let Self { action, resource, condition } = self;
@@ -178,39 +180,40 @@ impl Grant {
     }
 }
 
-pub(crate) fn grants(policies: &IamPolicies) -> BTreeSet<Grant> {
+pub(crate) fn grants(policies: &IamPolicies) -> BTreeSet<IamGrant> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
-    struct Policy {
-        statement: Vec<Statement>,
+    struct IamPolicyDocument {
+        statement: Vec<IamStatement>,
     }
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
-    struct Statement {
+    struct IamStatement {
         action: Vec<String>,
         resource: Vec<String>,
         #[serde(default)]
-        condition: Condition,
+        condition: IamCondition,
     }
     let texts = [&policies.instance].into_iter().chain(&policies.routes);
-    let policies = texts.filter_map(|text| serde_json::from_str::<Policy>(text).ok());
+    let policies = texts.filter_map(|text| serde_json::from_str::<IamPolicyDocument>(text).ok());
     let mut grants = BTreeSet::new();
-    for Statement { action, resource, condition } in policies.flat_map(|policy| policy.statement) {
+    for IamStatement { action, resource, condition } in policies.flat_map(|policy| policy.statement) {
         for action in action {
-            let grant = |resource| Grant { action: action.clone(), resource, condition: condition.clone() };
+            let grant =
+                |resource| IamGrant { action: action.clone(), resource, condition: condition.clone() };
             grants.extend(resource.iter().cloned().map(grant));
         }
     }
     grants
 }
 
-fn of_file(arguments: &Arguments) -> Result<IamPolicies, Error> {
+fn of_file(arguments: &IamPolicyArguments) -> Result<IamPolicies, CliError> {
     let path = arguments.config.clone().unwrap_or_default();
     let config = Config::load_for_another_host(&path).map_err(|error| {
         let next = format!("vipd --check --config {} says more", path.display());
-        Error::new(Kind::Usage, error.to_string(), next)
+        CliError::new(CliErrorKind::Usage, error.to_string(), next)
     })?;
-    let at = Whereabouts {
+    let at = ArnComponents {
         region: arguments.region.clone().or_else(|| config.aws.region.clone()),
         account: arguments.account.clone(),
         host_account: arguments.account.clone(),
@@ -220,7 +223,7 @@ fn of_file(arguments: &Arguments) -> Result<IamPolicies, Error> {
     texts(&config.iam_policies(&at))
 }
 
-pub(crate) fn texts(all: &Policies) -> Result<IamPolicies, Error> {
+pub(crate) fn texts(all: &IamPolicySet) -> Result<IamPolicies, CliError> {
     let text = |policy| json::pretty(policy).map(|text| text.trim_end().to_owned());
     Ok(IamPolicies { instance: text(&all.instance)?, routes: all.routes.as_ref().map(text).transpose()? })
 }
@@ -235,7 +238,7 @@ mod tests {
         let text = "cluster = 'edge'\nmember = 'a'\ntls.insecure = true\npeer.listen = '10.0.1.10:7400'
             members = [{ name = 'a', peer = '10.0.1.10:7400' }]\nvip.addresses = ['192.168.77.10/32']
             [aws]\nsource_dest_check = 'fix'\nroute_tables = ['rtb-0a']\n";
-        let at = Whereabouts {
+        let at = ArnComponents {
             region: Some("eu-west-1".into()),
             account: Some("111111111111".into()),
             host_account: Some("222222222222".into()),

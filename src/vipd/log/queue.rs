@@ -22,11 +22,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A queue of log lines for the writer thread. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Queue(Arc<Shared>);
+pub struct LogQueue(Arc<SharedLogQueue>);
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedLogQueue {
+    state: Mutex<LogQueueState>,
     /// Wakes the writer thread when a line is queued.
     filled: Condvar,
     /// Notified when all queued lines have been written.
@@ -35,7 +35,7 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct State {
+struct LogQueueState {
     lines: VecDeque<Vec<u8>>,
     /// The total size of the queued lines, including the line that is currently being written.
     bytes: usize,
@@ -43,7 +43,7 @@ struct State {
     dropped: u64,
 }
 
-impl Queue {
+impl LogQueue {
     /// Starts the thread that writes to `sink`. If lines were dropped, the thread passes their count to `on_resumed`
     /// once the sink has recovered.
     pub fn start(
@@ -107,14 +107,14 @@ impl Queue {
         }
     }
 
-    fn push(&self, mut state: MutexGuard<'_, State>, line: Vec<u8>) {
+    fn push(&self, mut state: MutexGuard<'_, LogQueueState>, line: Vec<u8>) {
         state.bytes += line.len();
         state.lines.push_back(line);
         drop(state);
         self.0.filled.notify_one();
     }
 
-    fn count_dropped(&self, state: &mut State) {
+    fn count_dropped(&self, state: &mut LogQueueState) {
         state.dropped += 1;
         if let Some(metrics) = self.0.metrics.get() {
             metrics.log_lines_dropped.inc();
@@ -122,7 +122,7 @@ impl Queue {
     }
 }
 
-impl Write for Queue {
+impl Write for LogQueue {
     /// Enqueues `line`, or drops it if the queue is full. Never waits for the sink.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.0.state.lock();
@@ -151,7 +151,7 @@ mod tests {
         const LINES: u64 = 4096;
         let (reader, sink) = io::pipe().unwrap();
         let (resumed, on_resumed) = mpsc::channel();
-        let mut queue = Queue::start(sink, move |dropped| resumed.send(dropped).unwrap()).unwrap();
+        let mut queue = LogQueue::start(sink, move |dropped| resumed.send(dropped).unwrap()).unwrap();
         let metrics = Metrics::new().unwrap();
         queue.count_in(metrics.clone());
         // Neither `write_all` nor `write_last` blocks, although the pipe is not being read yet.

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use aws_sdk_ec2::types::{Address, Filter};
 
-use super::Ec2;
+use super::Ec2Client;
 use vipd_model::AllocationId;
-use vipd_model::route::{CloudError, Destination, ElasticIp, Stamp};
+use vipd_model::route::{CloudError, Ec2RequestStamp, ElasticIp, RouteDestination};
 
-impl Ec2 {
+impl Ec2Client {
     pub(super) async fn describe_addresses(
         &self,
         filter: Option<Filter>,
-        stamp: Stamp,
+        stamp: Ec2RequestStamp,
     ) -> Result<BTreeMap<AllocationId, ElasticIp>, CloudError> {
         let call = self.call("DescribeAddresses", stamp);
         let request = self.own.describe_addresses().set_filters(filter.map(|filter| vec![filter]));
@@ -29,7 +29,7 @@ pub(super) fn any_of<'a>(name: &str, ids: impl Iterator<Item = &'a str>) -> Filt
 fn elastic_ip(address: &Address) -> Option<(AllocationId, ElasticIp)> {
     let eni = address.network_interface_id().and_then(|eni| eni.parse().ok());
     let private_ip = address.private_ip_address().and_then(|ip| ip.parse().ok());
-    let association = eni.map(|eni| Destination { eni, private_ip });
+    let association = eni.map(|eni| RouteDestination { eni, private_ip });
     Some((
         address.allocation_id()?.parse().ok()?,
         ElasticIp { public_ip: address.public_ip()?.parse().ok()?, association },

@@ -7,23 +7,24 @@ use aws_sdk_ec2::types::{
 };
 use vipd_cloud_traits::Cloud as _;
 use vipd_cloud_traits::inspect::{
-    EniFacts, ForeignTables, Inspect, InstanceEni, InterfaceAddresses, Reached, TableFacts, UnmanagedTables,
+    CloudInspector, EndpointProxyStatus, EniAddresses, EniAttributes, ForeignRouteTables, InstanceEni,
+    RouteTableAttributes, UnmanagedRouteTables,
 };
-use vipd_model::route::{CloudError, ElasticIp, Stamp, Swap};
+use vipd_model::route::{CloudError, Ec2RequestStamp, ElasticIp, RouteSwap};
 use vipd_model::{AllocationId, EniId};
 
 use super::addresses::any_of;
-use super::{DESCRIBE_INTERFACES, DryRun, Ec2, zones};
+use super::{DESCRIBE_INTERFACES, DryRun, Ec2Client, zones};
 use crate::routes;
 use crate::tables::literal;
 
 #[async_trait::async_trait]
-impl Inspect for Ec2 {
+impl CloudInspector for Ec2Client {
     fn region(&self) -> Option<&str> {
         self.region.as_deref()
     }
 
-    fn reached(&self) -> Vec<Reached> {
+    fn reached(&self) -> Vec<EndpointProxyStatus> {
         self.network.reached()
     }
 
@@ -31,10 +32,10 @@ impl Inspect for Ec2 {
         self.clock.lock().ahead
     }
 
-    async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {
+    async fn survey(&self, stamp: Ec2RequestStamp) -> Result<Vec<RouteTableAttributes>, CloudError> {
         let chosen = self.tables_now();
         let found = self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
-        let mut all: Vec<TableFacts> = Vec::new();
+        let mut all: Vec<RouteTableAttributes> = Vec::new();
         for table in found.iter().filter_map(|table| routes::facts(table, &self.vips)) {
             if all.iter().all(|known| known.id != table.id) {
                 all.push(table);
@@ -43,27 +44,27 @@ impl Inspect for Ec2 {
         Ok(all)
     }
 
-    fn foreign_tables(&self) -> ForeignTables {
+    fn foreign_tables(&self) -> ForeignRouteTables {
         self.own_vpc.foreign()
     }
 
-    async fn unmanaged_tables(&self, stamp: Stamp) -> Result<UnmanagedTables, CloudError> {
+    async fn unmanaged_tables(&self, stamp: Ec2RequestStamp) -> Result<UnmanagedRouteTables, CloudError> {
         let vpc = match self.vpc_of_tables(stamp).await? {
             Some(vpc) if !self.vips.is_empty() => vpc,
-            Some(_) | None => return Ok(UnmanagedTables::default()),
+            Some(_) | None => return Ok(UnmanagedRouteTables::default()),
         };
         let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
         Ok(routes::unmanaged_tables(found.iter().filter(|table| !chosen.has(table)), &self.vips))
     }
 
-    async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError> {
+    async fn eni_facts(&self, eni: &EniId, stamp: Ec2RequestStamp) -> Result<EniAttributes, CloudError> {
         let found = self.interface(eni, stamp).await?;
         let Some(source_dest_check) = found.source_dest_check() else {
             let message = format!("no sourceDestCheck for {eni}");
             return Err(CloudError::Garbled { action: DESCRIBE_INTERFACES, message });
         };
         self.own_vpc.set(found.vpc_id().unwrap_or_default());
-        Ok(EniFacts {
+        Ok(EniAttributes {
             source_dest_check,
             zone: found.availability_zone().unwrap_or_default().to_owned(),
             vpc: found.vpc_id().unwrap_or_default().to_owned(),
@@ -72,7 +73,7 @@ impl Inspect for Ec2 {
         })
     }
 
-    async fn enis_of(&self, instance: &str, stamp: Stamp) -> Result<Vec<InstanceEni>, CloudError> {
+    async fn enis_of(&self, instance: &str, stamp: Ec2RequestStamp) -> Result<Vec<InstanceEni>, CloudError> {
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
         let request = self.own.describe_network_interfaces().filters(of_instance);
@@ -88,7 +89,7 @@ impl Inspect for Ec2 {
         Ok(output.network_interfaces().iter().filter_map(one).collect())
     }
 
-    async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
+    async fn dry_run_fix(&self, eni: &EniId, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
         match self.switch_check_off(eni, DryRun::Yes, stamp).await {
             Ok(()) => Ok(()),
             Err(failure) if failure.is_dry_run_yes() => Ok(()),
@@ -99,7 +100,7 @@ impl Inspect for Ec2 {
     async fn read_elastic_ips(
         &self,
         interfaces: &[EniId],
-        stamp: Stamp,
+        stamp: Ec2RequestStamp,
     ) -> Result<BTreeMap<AllocationId, ElasticIp>, CloudError> {
         if self.elastic_ips.is_empty() {
             return Ok(BTreeMap::new());
@@ -117,7 +118,11 @@ impl Inspect for Ec2 {
         Ok(found)
     }
 
-    async fn interface_addresses(&self, eni: &EniId, stamp: Stamp) -> Result<InterfaceAddresses, CloudError> {
+    async fn interface_addresses(
+        &self,
+        eni: &EniId,
+        stamp: Ec2RequestStamp,
+    ) -> Result<EniAddresses, CloudError> {
         let found = self.interface(eni, stamp).await?;
         let Some(primary) = found.private_ip_address().and_then(|ip| ip.parse().ok()) else {
             return Err(CloudError::Garbled {
@@ -126,7 +131,7 @@ impl Inspect for Ec2 {
             });
         };
         let parsed = |address: &NetworkInterfacePrivateIpAddress| address.private_ip_address()?.parse().ok();
-        Ok(InterfaceAddresses {
+        Ok(EniAddresses {
             primary,
             secondary: found
                 .private_ip_addresses()
@@ -142,8 +147,8 @@ impl Inspect for Ec2 {
 
     async fn default_route(
         &self,
-        interface: &InterfaceAddresses,
-        stamp: Stamp,
+        interface: &EniAddresses,
+        stamp: Ec2RequestStamp,
     ) -> Result<Option<String>, CloudError> {
         let tables = self.tables_of(&interface.vpc, stamp).await?;
         let routes = zones::table_of(&interface.subnet, &tables).into_iter().flat_map(|table| table.routes());
@@ -160,7 +165,7 @@ impl Inspect for Ec2 {
         Ok(active.find(|route| route.destination_cidr_block() == Some("0.0.0.0/0")).map(target))
     }
 
-    async fn dry_run_swap(&self, swap: Swap, stamp: Stamp) -> Result<(), CloudError> {
+    async fn dry_run_swap(&self, swap: RouteSwap, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
         self.dry_run(swap, stamp).await
     }
 }

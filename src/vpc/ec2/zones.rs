@@ -2,25 +2,25 @@
 
 use aws_sdk_ec2::types::{RouteTable, Subnet};
 
-use super::{Ec2, PAGES_MAX};
+use super::{Ec2Client, PAGES_MAX};
 use crate::tables::of_vpc;
-use vipd_model::route::{CloudError, Stamp, SubnetZones};
+use vipd_model::route::{CloudError, Ec2RequestStamp, SubnetZones};
 
 const ACTION: &str = "DescribeSubnets";
 
 /// A VPC has at most 200 subnets by default.
 const PAGE_SIZE: i32 = 200;
 
-impl Ec2 {
+impl Ec2Client {
     /// Returns the zones of each table's subnets. This reads all tables of the VPC, because a subnet uses the main
     /// table only if no other table is associated with it.
-    pub(super) async fn subnet_zones(&self, stamp: Stamp) -> Result<SubnetZones, CloudError> {
+    pub(super) async fn subnet_zones(&self, stamp: Ec2RequestStamp) -> Result<SubnetZones, CloudError> {
         let Some(vpc) = self.vpc_of_tables(stamp).await? else { return Ok(SubnetZones::new()) };
         let (tables, subnets) = tokio::try_join!(self.tables_of(vpc, stamp), self.subnets(vpc, stamp))?;
         Ok(zones(&tables, &subnets, self.assumes_role))
     }
 
-    async fn subnets(&self, vpc: &str, stamp: Stamp) -> Result<Vec<Subnet>, CloudError> {
+    async fn subnets(&self, vpc: &str, stamp: Ec2RequestStamp) -> Result<Vec<Subnet>, CloudError> {
         let (mut subnets, mut token) = (Vec::new(), None);
         for _ in 0..PAGES_MAX {
             let call = self.call(ACTION, stamp);

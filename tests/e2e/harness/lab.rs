@@ -11,7 +11,7 @@ use rustix::process::Pid;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use vip_lab::control::{self, Request};
-use vipd_model::Release;
+use vipd_model::ReleaseVersion;
 use vipd_testkit::lab_process::{lab_directory, with_priority};
 use vipd_testkit::tool::tool;
 use vipd_testkit::wait::note_program_start;
@@ -57,7 +57,7 @@ pub fn programs_dir() -> &'static Path {
 
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
 pub fn released(program: &str) -> PathBuf {
-    let path = tool("released").join(Release::PREVIOUS.to_string()).join(program);
+    let path = tool("released").join(ReleaseVersion::PREVIOUS.to_string()).join(program);
     assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
     path
 }

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd_model::{RouteKey, Routing, Vip};
+use vipd_model::{RouteKey, RoutingMode, Vip};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -163,7 +163,7 @@ impl World {
         let are_all_served =
             routes.iter().all(|(route, followed)| route.is_elastic() || followed.would_be_served);
         for (route, followed) in routes {
-            let is_own = route.is_elastic() || self.routing == Routing::Zonal || are_all_served;
+            let is_own = route.is_elastic() || self.routing == RoutingMode::Zonal || are_all_served;
             let is_promised = route.is_elastic() || !self.env.relay_limit.is_zero();
             if followed.would_be_served && is_own && is_promised {
                 self.env.referee.count("clients that need no move");

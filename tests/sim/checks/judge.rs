@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use vipd_model::{Health, Observed, RouteKey, RouteMap, Routing, Vip};
+use vipd_model::{Health, ObservedRoute, ObservedRouteMap, RouteKey, RoutingMode, Vip};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// The routes as EC2 shows them, and the Elastic IPs where their packets really go.
-    fn judged_routes(&self) -> RouteMap {
+    fn judged_routes(&self) -> ObservedRouteMap {
         let mut routes = self.env.ec2.routes();
         if self.env.setup.elastic_ips > 0 {
             routes
@@ -87,7 +87,7 @@ impl World {
         routes
     }
 
-    fn served_by(&self, routes: &RouteMap) -> Result<(), String> {
+    fn served_by(&self, routes: &ObservedRouteMap) -> Result<(), String> {
         if self.are_answered(routes) {
             return Ok(());
         }
@@ -101,12 +101,12 @@ impl World {
         self.are_answered(&self.env.ec2.routes())
     }
 
-    pub fn are_answered(&self, routes: &RouteMap) -> bool {
+    pub fn are_answered(&self, routes: &ObservedRouteMap) -> bool {
         routes.iter().all(|(route, seen)| self.is_answered(route, seen))
     }
 
     /// Returns true if a new connection on this route is accepted, either directly or after forwarding.
-    fn is_answered(&self, route: &RouteKey, seen: &Observed) -> bool {
+    fn is_answered(&self, route: &RouteKey, seen: &ObservedRoute) -> bool {
         let Some(vip) = route.vip() else {
             return seat_behind(seen).is_some_and(|seat| self.has_haproxy(&self.seats[seat]));
         };
@@ -117,11 +117,11 @@ impl World {
 
     /// Returns true if a pause keeps this route on a dead HAProxy, which needs that member's daemon to be running. With
     /// single routing, all routes must lead to that member.
-    pub fn is_held_by_pause(&self, seen: &Observed) -> bool {
+    pub fn is_held_by_pause(&self, seen: &ObservedRoute) -> bool {
         if !self.is_paused {
             return false;
         }
-        let holder = if self.routing == Routing::Zonal { seat_behind(seen) } else { self.routed_to() };
+        let holder = if self.routing == RoutingMode::Zonal { seat_behind(seen) } else { self.routed_to() };
         holder.is_some_and(|seat| self.seats[seat].process.is_some() && !self.has_haproxy(&self.seats[seat]))
     }
 
@@ -161,7 +161,7 @@ impl World {
         let vips: Vec<Vip> = self.env.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
         let tables: Vec<_> = self.env.ec2.routes().keys().map(RouteKey::resource).collect();
         let has_zone = |table| self.env.setup.layout.zone_of_table(table).is_some();
-        let are_all_assigned = self.routing == Routing::Zonal && (0..TABLES.len()).all(has_zone);
+        let are_all_assigned = self.routing == RoutingMode::Zonal && (0..TABLES.len()).all(has_zone);
         let calls_for = |caller: usize| {
             let only_calls = are_all_assigned && !self.env.setup.is_witness(caller);
             let targets =

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::{Observed, RouteKey, Routing};
+use vipd_model::{ObservedRoute, RouteKey, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -111,10 +111,10 @@ impl World {
 
     /// HOW-IT-WORKS.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
     /// host forward their new connections.
-    fn waits_for_resume(&self, route: &RouteKey, seen: &Observed) -> bool {
+    fn waits_for_resume(&self, route: &RouteKey, seen: &ObservedRoute) -> bool {
         let entry = seat_behind(seen);
         let has_exited = entry.is_some_and(|entry| !self.seats[entry].interface.has_listener());
-        let must_forward = self.routing == Routing::Zonal && self.can_forward(route, entry);
+        let must_forward = self.routing == RoutingMode::Zonal && self.can_forward(route, entry);
         self.is_held_by_pause(seen) && has_exited && !must_forward
     }
 
@@ -165,8 +165,8 @@ impl World {
             resets: self.env.clients.take_stats().resets,
         };
         let mode = match (self.routing, self.env.setup.elastic_ips) {
-            (Routing::Single, 0) => "",
-            (Routing::Zonal, 0) => ", zonal",
+            (RoutingMode::Single, 0) => "",
+            (RoutingMode::Zonal, 0) => ", zonal",
             (_, 1..) => ", Elastic IPs",
         };
         let beside = if faults.has_circumstance { ", beside a pause or a slow EC2" } else { "" };

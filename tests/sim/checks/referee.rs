@@ -9,16 +9,17 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use vipd_api::proto;
-use vipd_config::Timing;
-use vipd_engine::decide::{Gate, Permit, RaftView, Role};
+use vipd_config::RaftTiming;
+use vipd_engine::decide::{Gate, Permit, RaftRole, RaftView};
 use vipd_engine::ledger::{Assignment, Ledger};
-use vipd_model::route::Swap;
+use vipd_model::route::RouteSwap;
 use vipd_model::{
-    EniId, Incarnation, Name, Observed, Resource, RouteKey, RouteMap, RouteTableId, Term, Time, Vip,
+    EniId, Incarnation, Name, ObservedRoute, ObservedRouteMap, RouteKey, RouteResource, RouteTableId, Term,
+    Time, Vip,
 };
 use vipd_raft::direct::{Request, Response};
-use vipd_raft::store::Applied;
-use vipd_runtime::simulated::{Host, true_now};
+use vipd_raft::store::AppliedLedger;
+use vipd_runtime::simulated::{SimulatedHost, true_now};
 
 use crate::invariants::{AddressLost, Call, InFlight, Invariants, Lost, Observation};
 use crate::simulator::disk::Disk;
@@ -27,14 +28,14 @@ use crate::simulator::member::{EVENT_DELAY_MAX, eni};
 
 /// One life of one member, as the referee sees it.
 pub struct Life {
-    pub host: Host,
+    pub host: SimulatedHost,
     pub gate: Arc<Gate>,
     pub me: Incarnation,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub disk: Disk,
     /// The end of the quarantine, on the member's own clock.
     pub quarantined_until: Time,
-    pub applied: Option<watch::Receiver<Applied>>,
+    pub applied: Option<watch::Receiver<AppliedLedger>>,
     /// When `applied` was set, in true time.
     pub applies_since: Duration,
     pub view: RaftView,
@@ -105,11 +106,11 @@ struct Book {
     /// The newest assignment that was applied anywhere, and when it was first seen.
     assignment: (Assignment, Duration),
     /// When each member last lost a resource that was assigned to it.
-    unassigned: BTreeMap<(Name, Resource), Duration>,
+    unassigned: BTreeMap<(Name, RouteResource), Duration>,
     /// When zonal routing last ended.
     zonal_ended: Option<Duration>,
     /// Each member's last two reads of the route tables, with their times.
-    reads: BTreeMap<usize, [(Duration, RouteMap); 2]>,
+    reads: BTreeMap<usize, [(Duration, ObservedRouteMap); 2]>,
     /// The members whose ledger confirms that every route leads to another member.
     knows_routes_left: BTreeSet<usize>,
     /// The actual target of each route, and when it was set.
@@ -301,13 +302,13 @@ impl Referee {
         let mut book = self.lock();
         book.attempts.retain(|_, attempt| attempt.call.seat != seat);
         let Some(life) = book.lives.remove(&seat) else { return };
-        book.joint_deaths += u64::from(life.view.role == Role::Leader && life.view.is_joint());
+        book.joint_deaths += u64::from(life.view.role == RaftRole::Leader && life.view.is_joint());
         if let Some(term) = book.led.get(&life.me).copied() {
             book.see(&Observation::Dies { leader: life.me, term });
         }
     }
 
-    pub fn watch_applied(&self, seat: usize, mut applied: watch::Receiver<Applied>) {
+    pub fn watch_applied(&self, seat: usize, mut applied: watch::Receiver<AppliedLedger>) {
         if let Some(life) = self.lock().lives.get_mut(&seat) {
             applied.mark_changed();
             life.applied = Some(applied);
@@ -316,7 +317,7 @@ impl Referee {
     }
 
     /// The applied state and the role of `seat`, or `None` unless its Raft node has started.
-    pub fn member(&self, seat: usize) -> Option<(Applied, Role)> {
+    pub fn member(&self, seat: usize) -> Option<(AppliedLedger, RaftRole)> {
         let book = self.lock();
         let life = book.lives.get(&seat)?;
         Some((life.applied.as_ref()?.borrow().clone(), life.view.role))
@@ -327,13 +328,13 @@ impl Referee {
         let mut book = self.lock();
         let Some(life) = book.lives.get_mut(&seat) else { return };
         let news = (life.view.role, life.view.term, life.view.leader) != (view.role, view.term, view.leader);
-        let joint = view.role == Role::Leader && view.is_joint() && !life.view.is_joint();
-        let same_term = (life.view.role, life.view.term) == (Role::Leader, view.term);
+        let joint = view.role == RaftRole::Leader && view.is_joint() && !life.view.is_joint();
+        let same_term = (life.view.role, life.view.term) == (RaftRole::Leader, view.term);
         let before = life.view.voters();
         life.view = view.clone();
         let (me, number, disk) = (life.me, life.number, life.disk.clone());
         book.newest_term = book.newest_term.max(view.term.0);
-        if view.role == Role::Leader {
+        if view.role == RaftRole::Leader {
             book.led_term = book.led_term.max(view.term.0);
         }
         book.joint += u64::from(joint);
@@ -349,7 +350,7 @@ impl Referee {
                 after: &view.voters(),
             });
         }
-        if view.role == Role::Leader {
+        if view.role == RaftRole::Leader {
             book.see(&Observation::Leads { me, life: number, term: view.term, disk: &disk });
         }
     }
@@ -533,7 +534,7 @@ impl Referee {
         &self,
         seat: usize,
         number: u64,
-        swap: &Swap,
+        swap: &RouteSwap,
         permit: Permit,
         gate: &Gate,
         began: Time,
@@ -586,9 +587,9 @@ impl Referee {
     }
 
     /// Returns true if applying `swap` now would point a route away from the newest owner.
-    pub fn misleads(&self, swap: &Swap, is: Option<&Observed>) -> bool {
+    pub fn misleads(&self, swap: &RouteSwap, is: Option<&ObservedRoute>) -> bool {
         let right = |eni: &EniId| Some(eni) == self.lock().owner_eni.as_ref();
-        let was_right = matches!(is, Some(Observed::Active(Some(eni))) if right(eni));
+        let was_right = matches!(is, Some(ObservedRoute::Active(Some(eni))) if right(eni));
         was_right && !right(&swap.eni)
     }
 
@@ -604,7 +605,7 @@ impl Referee {
     }
 
     /// Records that `seat` has completed a read of the route tables.
-    pub fn has_read(&self, seat: usize, routes: &RouteMap) {
+    pub fn has_read(&self, seat: usize, routes: &ObservedRouteMap) {
         let mut book = self.lock();
         let newest = (true_now(), routes.clone());
         let [_, before] = book.reads.remove(&seat).unwrap_or_default();
@@ -632,8 +633,8 @@ impl Referee {
         let before = applied.ledger.moves.iter().rev().nth(1);
         let had_moved = before.is_some_and(|moved| moved.in_sync && moved.to.as_str() != name);
         let read = if is_claim_unseen && had_moved { None } else { read };
-        let here = Observed::Active(Some(eni(seat).parse().expect("an ENI's id")));
-        let leads_here = |(route, seen): (&RouteKey, &Observed)| {
+        let here = ObservedRoute::Active(Some(eni(seat).parse().expect("an ENI's id")));
+        let leads_here = |(route, seen): (&RouteKey, &ObservedRoute)| {
             if route.vip() == Some(vip) && *seen == here { table_of(route).cloned() } else { None }
         };
         // Excuse routes that were pointed here after this member lost the VIP, because it cannot learn of them in time.
@@ -646,7 +647,7 @@ impl Referee {
             _ => Duration::from_nanos(1),
         };
         let (me, (assignment, assigned_since)): (Name, _) = (name.parse().expect("a name"), &book.assignment);
-        let served_until = |resource: Resource| match assignment.assignees.get(&resource) {
+        let served_until = |resource: RouteResource| match assignment.assignees.get(&resource) {
             Some(server) if *server == me => now,
             _ => book.unassigned.get(&(me.clone(), resource)).map_or(owned_until, |at| owned_until.max(*at)),
         };
@@ -657,7 +658,7 @@ impl Referee {
         let is_assignee = applied.ledger.assignment.version == assignment.version
             && assignment.is_zonal
             && assignment.has_member(&me)
-            && life.view.removed.is_none();
+            && life.view.removal_index.is_none();
         let lost = AddressLost {
             has_route_in: book.routes.iter().find_map(has_stayed),
             name: &name,
@@ -666,7 +667,7 @@ impl Referee {
             owned_for: owns.then(|| now - book.owned_since).max(is_assignee.then(|| now - *assigned_since)),
             runs_for: life.applied.as_ref().map_or(Duration::ZERO, |_| now - life.applies_since),
             is_frozen: life.host.is_frozen(),
-            is_removed: life.view.removed.is_some(),
+            is_removed: life.view.removal_index.is_some(),
             sees_route_in: read.and_then(|(_, routes)| routes.iter().find_map(leads_here)),
         };
         book.see(&Observation::AddressLost(lost));
@@ -687,9 +688,9 @@ impl Referee {
         changed.map(|(route, (_, since))| (route.clone(), true_now() - *since)).collect()
     }
 
-    pub fn set_initial_routes(&self, routes: &RouteMap) {
+    pub fn set_initial_routes(&self, routes: &ObservedRouteMap) {
         for (route, seen) in routes {
-            if let Observed::Active(Some(eni)) = seen {
+            if let ObservedRoute::Active(Some(eni)) = seen {
                 self.lock().routes.insert(route.clone(), (eni.clone(), Duration::ZERO));
             }
         }

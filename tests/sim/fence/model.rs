@@ -1,4 +1,4 @@
-//! Three members that run the shipped `Voter`, `Leader`, `Lease`, `Promise`, `Gate` and `Clock`.
+//! Three members that run the shipped `LocalVoter`, `LocalLeader`, `Lease`, `Promise`, `Gate` and `LeaseClock`.
 //!
 //! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a
 //! majority elects and commits. Each step names the shipped code whose calls it restates.
@@ -6,17 +6,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_config::Timing;
-use vipd_engine::decide::{Ballot, Gate, Hearing, Leader, Lease, Permit, Promise, Voter};
+use vipd_config::RaftTiming;
+use vipd_engine::decide::{
+    AppendDecision, Gate, Lease, LocalLeader, LocalVoter, Permit, Promise, VoteJustification,
+};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Incarnation, Term, Time};
-use vipd_runtime::clock::{Clock, KernelClock};
+use vipd_runtime::clock::{KernelClock, LeaseClock};
 
 /// A member believes for one second that a leader has died. The lease is half of that, so that the belief can expire
 /// within the bounds.
 const LEASE: Duration = Duration::from_millis(500);
 /// The source of the margin and the quarantine. The model has no timers that would use the other two fields.
-const TIMING: Timing = Timing { election_max: LEASE, election_min: LEASE, heartbeat: LEASE };
+const TIMING: RaftTiming = RaftTiming { election_max: LEASE, election_min: LEASE, heartbeat: LEASE };
 
 pub type Seat = usize;
 pub const SEATS: [Seat; 3] = [0, 1, 2];
@@ -103,12 +105,12 @@ impl Member {
     fn gate(&self) -> Gate {
         let gate = Gate::new(TIMING.margin());
         gate.set(self.permit);
-        gate.voted(self.voted);
+        gate.on_vote_granted(self.voted);
         gate
     }
 
-    fn voter(&self, now: Time) -> Voter<'_> {
-        Voter {
+    fn voter(&self, now: Time) -> LocalVoter<'_> {
+        LocalVoter {
             now,
             promise: &self.promise,
             quarantined_until: self.quarantined_until,
@@ -173,10 +175,10 @@ impl Bounds {
     }
 }
 
-/// Returns what the shipped `Clock` shows when the hardware's clock shows `raw`.
+/// Returns what the shipped `LeaseClock` shows when the hardware's clock shows `raw`.
 fn measure(raw: Duration, slew_ppm: i64) -> Time {
     let raw = i64::try_from(raw.as_nanos()).expect("a few leases");
-    Clock::new(|_| 0).now(|clock| match clock {
+    LeaseClock::new(|_| 0).now(|clock| match clock {
         KernelClock::Raw => raw,
         KernelClock::Monotonic | KernelClock::Boottime => raw + raw * slew_ppm / 1_000_000,
     })
@@ -314,10 +316,10 @@ impl World {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
         match message {
             Message::Heartbeat { term, sent, .. } => {
-                match member.promise.hear(term, now) {
-                    Hearing::Heard => {}
-                    Hearing::Ended => return None,
-                    Hearing::Lives => member.quarantined_until = now + TIMING.quarantine(),
+                match member.promise.on_append(term, now) {
+                    AppendDecision::Accept => {}
+                    AppendDecision::IgnoreDeadLeader => return None,
+                    AppendDecision::LeaderIsAlive => member.quarantined_until = now + TIMING.quarantine(),
                 }
                 (member.term, member.role) = (term, Role::Follower);
                 if member.promise.acknowledge(term, now + LEASE)
@@ -333,21 +335,26 @@ impl World {
             }
             Message::VoteRequest { from, term, ended, is_transfer } => {
                 let voter = member.voter(now);
-                if voter.may_vote().is_err() || !voter.is_free(Ballot { is_transfer, ended }) {
+                if voter.may_vote().is_err()
+                    || !voter.is_free_of_promise(VoteJustification { is_transfer, dead_leader_term: ended })
+                {
                     return None;
                 }
                 (member.term, member.role, member.voted) = (term, Role::Follower, term);
-                member.promise.vote(term);
+                member.promise.record_vote(term);
                 self.network.insert(Message::Vote {
                     from: seat,
                     to: from,
                     term,
-                    ended: member.promise.ended_term(now),
+                    ended: member.promise.dead_leader_term(now),
                 });
             }
             Message::Vote { ended, .. } => {
                 let is_transfer = member.role == Role::Candidate { is_transfer: true };
-                member.voter(now).is_free(Ballot { is_transfer, ended }).then(|| self.win(seat))?;
+                member
+                    .voter(now)
+                    .is_free_of_promise(VoteJustification { is_transfer, dead_leader_term: ended })
+                    .then(|| self.win(seat))?;
             }
             Message::Transfer { term, .. } => {
                 (now >= member.quarantined_until).then(|| member.promise.release(term))?
@@ -382,11 +389,11 @@ impl World {
         }
         let term = Term(member.term.0 + 1);
         (member.term, member.role) = (term, Role::Candidate { is_transfer });
-        member.promise.vote(term);
+        member.promise.record_vote(term);
         self.network.insert(Message::VoteRequest {
             from: seat,
             term,
-            ended: member.promise.ended_term(now),
+            ended: member.promise.dead_leader_term(now),
             is_transfer,
         });
         Some(())
@@ -404,28 +411,29 @@ impl World {
     /// The claim is committed once another member has acknowledged the leader.
     fn apply_claim(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         let reign = self.members[seat].reign.as_ref()?;
-        SEATS.into_iter().find_map(|voter| reign.lease.acknowledged(id(voter)))?;
+        SEATS.into_iter().find_map(|voter| reign.lease.last_acknowledged(id(voter)))?;
         self.committed.insert(epoch_of(reign.term));
         self.publish_permit(bounds, seat, false)
     }
 
     /// Models `Engine::permit`. Unlike the engine, the model asks for a permit in every stage, so only
-    /// `Leader::may_own` can refuse one.
+    /// `LocalLeader::may_own` can refuse one.
     fn publish_permit(&mut self, bounds: &Bounds, seat: Seat, is_handing_over: bool) -> Option<()> {
         let member = &mut self.members[seat];
         let Reign { term, ref lease, is_transferred } = *member.reign.as_ref()?;
         let mut own_claims = member.led.iter().map(|term| (*term, epoch_of(*term)));
-        let leader = Leader {
+        let leader = LocalLeader {
             now: bounds.slow(self.tick),
             term,
             own_claim: own_claims.rfind(|(_, epoch)| self.committed.contains(epoch)),
             lease_end: deadline(lease, seat),
             margin: TIMING.margin(),
             is_handing_over,
-            is_term_spent: is_transferred,
+            has_triggered_transfer: is_transferred,
         };
         let epoch = epoch_of(term);
-        member.permit = leader.may_own(epoch).map(|deadline| Permit::for_tests(term, epoch, deadline));
+        member.permit =
+            leader.permit_deadline(epoch).map(|deadline| Permit::for_tests(term, epoch, deadline));
         Some(())
     }
 
@@ -463,6 +471,6 @@ impl World {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
         self.mistaken.extend((!self.dead.contains(&member.term)).then_some(seat));
         let may_see = self.mistaken.len() <= bounds.false_ends && now >= member.quarantined_until;
-        (may_see && member.promise.see_end(member.term, now)).then_some(())
+        (may_see && member.promise.record_leader_death(member.term, now)).then_some(())
     }
 }

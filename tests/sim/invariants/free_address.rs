@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use vipd_model::Observed;
-use vipd_model::route::Verb;
+use vipd_model::ObservedRoute;
+use vipd_model::route::SwapAction;
 
 use super::{Invariant, Observation};
 use crate::simulator::elastic_ips::destination;
@@ -20,9 +20,9 @@ impl Invariant for FreeAddress {
 
     fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         let Observation::Associates { swap, displaces, .. } = seen else { return None };
-        let seat = seat_behind(&Observed::Active(Some(swap.eni.clone())));
+        let seat = seat_behind(&ObservedRoute::Active(Some(swap.eni.clone())));
         let kept = seat.and_then(|seat| destination(&swap.route, seat).private_ip);
-        if kept.map(Verb::Associate) != Some(swap.verb) {
+        if kept.map(SwapAction::Associate) != Some(swap.action) {
             return Some(format!("{swap:?}, and the secondary address is {kept:?}"));
         }
         displaces.then(|| format!("{swap:?} displaces a foreign Elastic IP"))

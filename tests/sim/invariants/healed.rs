@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use vipd_model::{Observed, RouteKey, RouteMap, Routing, Vip};
-use vipd_raft::store::Applied;
+use vipd_model::{ObservedRoute, ObservedRouteMap, RouteKey, RoutingMode, Vip};
+use vipd_raft::store::AppliedLedger;
 
 /// The observed state of one running member.
 pub struct Member {
     pub name: String,
     pub eni: String,
-    pub applied: Applied,
+    pub applied: AppliedLedger,
     pub leads: bool,
     pub is_witness: bool,
     pub addresses: BTreeSet<Vip>,
@@ -21,9 +21,9 @@ pub struct Member {
 /// Returns the owner's index in `members` if the group has healed, and otherwise the reason why it has not.
 pub fn healed(
     members: &[Member],
-    routes: &RouteMap,
+    routes: &ObservedRouteMap,
     seats: usize,
-    routing: Routing,
+    routing: RoutingMode,
 ) -> Result<usize, String> {
     if members.len() < seats {
         return Err(format!("{} of {seats} members run", members.len()));
@@ -42,7 +42,7 @@ pub fn healed(
     if !members[owner].leads {
         return Err(format!("{} owns and does not lead", claim.member));
     }
-    let (ledger, is_zonal) = (&members[owner].applied.ledger, routing == Routing::Zonal);
+    let (ledger, is_zonal) = (&members[owner].applied.ledger, routing == RoutingMode::Zonal);
     if ledger.assignment.is_zonal != is_zonal {
         return Err(format!("the routing is not {} yet", routing.into_str()));
     }
@@ -52,7 +52,8 @@ pub fn healed(
     for (route, seen) in routes {
         let name = ledger.assignee_of(&route.resource()).unwrap_or(&claim.member);
         let server = members.iter().find(|m| m.name == name.as_str());
-        let right = matches!((seen, server), (Observed::Active(Some(eni)), Some(m)) if eni.as_str() == m.eni);
+        let right =
+            matches!((seen, server), (ObservedRoute::Active(Some(eni)), Some(m)) if eni.as_str() == m.eni);
         if !right {
             return Err(format!("{route} is {seen:?}, its server is {name}"));
         }

@@ -54,7 +54,7 @@ impl Invariant for LeasedCall {
                 if self.newest_term > call.permit.term() {
                     return Some(format!("{}: term {} has a leader", call.words(), self.newest_term));
                 }
-                let ends = call.view.configs.iter().map(|voters| self.end(call, voters));
+                let ends = call.view.voter_sets.iter().map(|voters| self.end(call, voters));
                 let Some(end) = ends.min().flatten() else {
                     return Some(format!("{}: no quorum has promised anything", call.words()));
                 };

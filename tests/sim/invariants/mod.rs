@@ -56,11 +56,11 @@ pub mod served;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_engine::decide::{Fenced, Permit, RaftView};
+use vipd_engine::decide::{FencingReason, Permit, RaftView};
 use vipd_engine::ledger::Ledger;
-use vipd_model::route::Swap;
+use vipd_model::route::RouteSwap;
 use vipd_model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
-use vipd_raft::store::Applied;
+use vipd_raft::store::AppliedLedger;
 
 use crate::simulator::disk::Disk;
 
@@ -136,13 +136,13 @@ pub enum Observation<'a> {
     },
     Applied {
         seat: usize,
-        applied: &'a Applied,
+        applied: &'a AppliedLedger,
         disk: &'a Disk,
     },
     Called(Call<'a>),
     /// A member sends a call that associates an Elastic IP.
     Associates {
-        swap: &'a Swap,
+        swap: &'a RouteSwap,
         epoch: Epoch,
         /// The Elastic IP is already associated with the target.
         is_right: bool,
@@ -153,12 +153,12 @@ pub enum Observation<'a> {
     },
     /// A member begins a call, which may never be sent.
     Attempts {
-        swap: &'a Swap,
+        swap: &'a RouteSwap,
         epoch: Epoch,
     },
     /// The caller learns that EC2 has accepted an association.
     Associated {
-        swap: &'a Swap,
+        swap: &'a RouteSwap,
         epoch: Epoch,
     },
     /// The leader begins to change the voters.
@@ -227,7 +227,7 @@ pub struct Call<'a> {
     pub seat: usize,
     pub me: Incarnation,
     pub name: &'a str,
-    pub swap: &'a Swap,
+    pub swap: &'a RouteSwap,
     pub permit: Permit,
     /// When the engine issued the call. Both `began` and `now` are on the caller's clock.
     pub began: Time,
@@ -237,7 +237,7 @@ pub struct Call<'a> {
     /// The ledger that the caller has applied.
     pub ledger: &'a Ledger,
     /// The result of the gate's check at this moment.
-    pub gate: Result<(), Fenced>,
+    pub gate: Result<(), FencingReason>,
 }
 
 impl Call<'_> {

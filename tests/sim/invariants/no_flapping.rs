@@ -59,9 +59,9 @@ impl Invariant for NoFlapping {
 mod tests {
     use std::sync::Arc;
 
-    use vipd_engine::ledger::{Command, Ledger};
+    use vipd_engine::ledger::{Ledger, LedgerCommand};
     use vipd_model::{Incarnation, WallMs};
-    use vipd_raft::store::Applied;
+    use vipd_raft::store::AppliedLedger;
 
     use super::*;
     use crate::simulator::disk::Disk;
@@ -75,8 +75,12 @@ mod tests {
     fn claims(i: &mut NoFlapping, index: u64) -> bool {
         let mut ledger = Ledger::default();
         let member = "az-a".parse().expect("a name");
-        ledger.apply(index, 1, &Command::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() });
-        let applied = Applied { ledger: Arc::new(ledger), index, term: 1 };
+        ledger.apply(
+            index,
+            1,
+            &LedgerCommand::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() },
+        );
+        let applied = AppliedLedger { ledger: Arc::new(ledger), index, term: 1 };
         i.see(Duration::ZERO, &Observation::Applied { seat: 0, applied: &applied, disk: &Disk::new(0) })
             .is_some()
     }

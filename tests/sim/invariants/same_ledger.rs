@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use vipd_engine::ledger::Ledger;
-use vipd_raft::store::Applied;
-use vipd_raft::types::Entry;
+use vipd_raft::store::AppliedLedger;
+use vipd_raft::types::RaftLogEntry;
 
 use super::{Invariant, Observation};
 use crate::simulator::disk::Disk;
@@ -51,7 +51,7 @@ impl SameLedger {
         None
     }
 
-    fn take(&mut self, entry: &Entry) {
+    fn take(&mut self, entry: &RaftLogEntry) {
         let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
         match &entry.payload {
             EntryPayload::Blank => {}
@@ -79,7 +79,7 @@ impl Invariant for SameLedger {
 
     fn see(&mut self, _: Duration, seen: &Observation<'_>) -> Option<String> {
         let Observation::Applied { seat, applied, disk } = seen else { return None };
-        let Applied { ledger, index, term } = applied;
+        let AppliedLedger { ledger, index, term } = applied;
         if *index == 0 || self.last.insert(*seat, (*index, *term)) == Some((*index, *term)) {
             return None;
         }
@@ -98,26 +98,29 @@ impl Invariant for SameLedger {
 
 #[cfg(test)]
 mod tests {
-    use vipd_engine::ledger::Command;
+    use vipd_engine::ledger::LedgerCommand;
     use vipd_model::{Term, WallMs};
     use vipd_raft::types::LogId;
 
     use super::*;
 
-    fn claim(index: u64, member: &str) -> Entry {
+    fn claim(index: u64, member: &str) -> RaftLogEntry {
         let member = member.parse().expect("a name");
-        let claim = Command::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() };
-        Entry { log_id: LogId::new_term_index(1, index), payload: openraft::EntryPayload::Normal(claim) }
+        let claim = LedgerCommand::Claim { member, term: Term(1), at: WallMs(0), routes: Vec::new() };
+        RaftLogEntry {
+            log_id: LogId::new_term_index(1, index),
+            payload: openraft::EntryPayload::Normal(claim),
+        }
     }
 
     /// The ledger that results when `members` claim the VIP one after another.
-    fn applied(members: &[&str]) -> Applied {
+    fn applied(members: &[&str]) -> AppliedLedger {
         let mut ledger = Ledger::default();
         for (index, member) in (1..).zip(members) {
             let openraft::EntryPayload::Normal(command) = claim(index, member).payload else { continue };
             ledger.apply(index, 1, &command);
         }
-        Applied { ledger: Arc::new(ledger), index: members.len() as u64, term: 1 }
+        AppliedLedger { ledger: Arc::new(ledger), index: members.len() as u64, term: 1 }
     }
 
     fn see(i: &mut SameLedger, seat: usize, disk: &Disk, members: &[&str]) -> bool {

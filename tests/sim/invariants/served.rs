@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use vipd_model::{Observed, Resource, RouteMap, Vip};
+use vipd_model::{ObservedRoute, ObservedRouteMap, RouteResource, Vip};
 
 /// The observed state of one host.
 pub struct Server {
@@ -28,7 +28,7 @@ pub struct Server {
     /// The addresses that the host's kernel refuses.
     pub refused: BTreeSet<Vip>,
     /// The tables and Elastic IPs that the member can change.
-    pub tables: BTreeSet<Resource>,
+    pub tables: BTreeSet<RouteResource>,
 }
 
 impl Server {
@@ -43,11 +43,11 @@ impl Server {
 }
 
 /// Fails if the clients of some route are not served although they could be.
-pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
+pub fn served(servers: &[Server], routes: &ObservedRouteMap) -> Result<(), String> {
     for (route, seen) in routes {
         let eni = match seen {
-            Observed::Active(eni) => eni.as_ref(),
-            Observed::Blackhole(_) | Observed::Missing => None,
+            ObservedRoute::Active(eni) => eni.as_ref(),
+            ObservedRoute::Blackhole(_) | ObservedRoute::Missing => None,
         };
         let target = servers.iter().find(|s| eni.is_some_and(|eni| eni.as_str() == s.eni));
         if target.is_some_and(|target| target.serves(route.vip())) {

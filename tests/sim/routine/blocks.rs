@@ -1,13 +1,13 @@
 //! Lists the blocks of the table. The first four cross all routine work with all harmless states. The others cross only
 //! what can interact, because each cell takes about a second.
 
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 
 use super::cells::{Action, Cell, Change, Cluster, Fault, Flaw, Notice, OWNER, Order, STANDBY, State, THIRD};
 
 const SINGLE: Cluster =
-    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 };
-const ZONAL: Cluster = Cluster { name: "zonal routing", routing: Routing::Zonal, ..SINGLE };
+    Cluster { name: "single routing", routing: RoutingMode::Single, elastic_ips: 0, witnesses: 0 };
+const ZONAL: Cluster = Cluster { name: "zonal routing", routing: RoutingMode::Zonal, ..SINGLE };
 const ELASTIC_IP: Cluster = Cluster { name: "an Elastic IP", elastic_ips: 1, ..SINGLE };
 const WITNESS: Cluster = Cluster { name: "a witness", witnesses: 1, ..SINGLE };
 const ZONAL_ELASTIC_IPS: Cluster = Cluster { name: "zones and Elastic IPs", elastic_ips: 3, ..ZONAL };

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use vipd_engine::decide::timing::TEMPLATE_SPREAD;
-use vipd_model::{OnUnreachable, Routing, SERVER_SPREAD};
+use vipd_model::{RoutingMode, SERVER_SPREAD, UnreachablePortPolicy};
 
 use super::blocks::{Block, Topic};
 use super::observer::{Benefit, Harm};
@@ -29,7 +29,7 @@ fn name(seat: usize) -> &'static str {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cluster {
     pub name: &'static str,
-    pub routing: Routing,
+    pub routing: RoutingMode,
     pub elastic_ips: usize,
     pub witnesses: usize,
 }
@@ -429,8 +429,11 @@ impl Cell {
 
     pub fn plan(self) -> Plan {
         let Cluster { routing, elastic_ips, witnesses, .. } = self.cluster;
-        let on_unreachable =
-            if self.state == State::PortReported { OnUnreachable::Report } else { OnUnreachable::Move };
+        let on_unreachable = if self.state == State::PortReported {
+            UnreachablePortPolicy::Report
+        } else {
+            UnreachablePortPolicy::Move
+        };
         let setup =
             Setup { routing, elastic_ips, witnesses, on_unreachable, names_ports: true, ..Setup::plain(3) };
         Plan {

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vipd_model::{RouteKey, Routing};
+use vipd_model::{RouteKey, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use super::cells::{Action, Cell, Change, Fault, OWNER, STANDBY, State};
@@ -269,7 +269,7 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
 
 /// How often the action may move a route that first leads to `server`, not counting its return.
 fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
-    let is_zonal = cell.cluster.routing == Routing::Zonal;
+    let is_zonal = cell.cluster.routing == RoutingMode::Zonal;
     match cell.action {
         Action::NewImage(None, order) => cell.servers(order).count() as u32,
         Action::NewImage(..) | Action::Fault(_) => u32::from(is_forced_off(cell, key, server)),
@@ -290,7 +290,7 @@ fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u3
 
 fn needed_moves(cell: Cell, key: &RouteKey, route: &Route, is_refused: bool) -> u32 {
     let (away, is_zonal) =
-        (moves_away(cell, key, route.first_server, is_refused), cell.cluster.routing == Routing::Zonal);
+        (moves_away(cell, key, route.first_server, is_refused), cell.cluster.routing == RoutingMode::Zonal);
     // A table returns to its zone, and the VIP returns to the member that has kept the Elastic IP.
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
         && matches!(

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use vipd_api::proto::order_request::Order as Command;
 use vipd_api::proto::{OrderRequest, TransferLeaderRequest};
-use vipd_engine::decide::Stop;
+use vipd_engine::decide::StopScope;
 use vipd_model::Health;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
@@ -208,7 +208,7 @@ impl Operator<'_> {
             State::Separated => {
                 self.fail_api(OWNER)?;
                 self.wait(STEP).await;
-                self.restart(OWNER, Stop::Daemon).await?;
+                self.restart(OWNER, StopScope::Daemon).await?;
             }
         }
         if matches!(self.cell.state, State::PortClosed | State::PortReported | State::NoHaproxy) {
@@ -219,12 +219,12 @@ impl Operator<'_> {
         self.wait(if matches!(self.cell.state, State::NoEc2(_)) { LEARNING_OF_EC2 } else { LEARNING }).await;
         self.wait(self.wait_on_empty_standby()).await;
         if self.cell.state == State::Restarted {
-            self.restart(STANDBY, Stop::Daemon).await?;
+            self.restart(STANDBY, StopScope::Daemon).await?;
             self.wait(CHECK_INTERVAL).await;
         }
         self.check_state()?;
         if let State::Restarting(seat) | State::NotBack(seat) = self.cell.state {
-            self.stop(seat, Stop::Restart).await?;
+            self.stop(seat, StopScope::Restart).await?;
         }
         if let State::Restarting(seat) = self.cell.state {
             self.world.schedule.add(true_now() + RESTART, Act::Start { seat });
@@ -282,14 +282,14 @@ impl Operator<'_> {
                 self.wait(STEP).await;
                 is_accepted &= self.order(Command::Resume, OWNER).await;
             }
-            Action::Restart(seat) => self.restart(seat, Stop::Restart).await?,
-            Action::RestartAll(order) => self.restart_all(order, Stop::Restart).await?,
-            Action::Stop(seat) => self.restart(seat, Stop::Daemon).await?,
+            Action::Restart(seat) => self.restart(seat, StopScope::Restart).await?,
+            Action::RestartAll(order) => self.restart_all(order, StopScope::Restart).await?,
+            Action::Stop(seat) => self.restart(seat, StopScope::Daemon).await?,
             Action::Kill(seat) => {
                 self.world.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
                 self.start_after(RESTART, seat).await;
             }
-            Action::StopAll(order) => self.restart_all(order, Stop::Daemon).await?,
+            Action::StopAll(order) => self.restart_all(order, StopScope::Daemon).await?,
             Action::Reboot(seat) => {
                 self.shut_down(seat).await?;
                 self.start_after(REBOOT, seat).await;
@@ -379,14 +379,14 @@ impl Operator<'_> {
         }
     }
 
-    async fn restart(&mut self, seat: usize, what: Stop) -> Result<(), BrokenProperty> {
+    async fn restart(&mut self, seat: usize, what: StopScope) -> Result<(), BrokenProperty> {
         self.stop(seat, what).await?;
         self.start_after(RESTART, seat).await;
         Ok(())
     }
 
     async fn shut_down(&mut self, seat: usize) -> Result<(), BrokenProperty> {
-        self.stop(seat, Stop::Host).await?;
+        self.stop(seat, StopScope::Host).await?;
         self.cut_power(seat);
         Ok(())
     }
@@ -396,7 +396,7 @@ impl Operator<'_> {
         self.world.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
     }
 
-    async fn stop(&mut self, seat: usize, what: Stop) -> Result<(), BrokenProperty> {
+    async fn stop(&mut self, seat: usize, what: StopScope) -> Result<(), BrokenProperty> {
         self.world.seats[seat].stop(what);
         let end = true_now() + secs(45);
         while self.world.seats[seat].process.is_some() {

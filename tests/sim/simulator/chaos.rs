@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 
 use crate::simulator::conditions::Trouble;
 use crate::simulator::disk::{DiskQuality, Unsaved};
@@ -151,7 +151,7 @@ pub enum Act {
     /// A lasting trouble begins.
     Begin(Trouble),
     /// Operators begin to put this routing into each member's file.
-    Routing(Routing),
+    Routing(RoutingMode),
     /// The new routing is put into this member's file, and its daemon is reloaded.
     Reload {
         seat: usize,

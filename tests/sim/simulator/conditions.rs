@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use vipd_model::{OnUnreachable, Routing};
+use vipd_model::{RoutingMode, UnreachablePortPolicy};
 
 use crate::checks::budget::{Faults, Part};
 use crate::simulator::chaos::{Act, Schedule};
@@ -27,7 +27,7 @@ pub struct Setup {
     /// The member with the highest priority. If it is set, `policy.failback` is on.
     pub preferred: Option<usize>,
     /// `vip.routing` at the start.
-    pub routing: Routing,
+    pub routing: RoutingMode,
     /// Whether operators change the routing while the faults happen.
     pub changes_routing: bool,
     pub layout: Layout,
@@ -37,7 +37,7 @@ pub struct Setup {
     /// The member that has a foreign Elastic IP on its first secondary address.
     pub occupied: Option<usize>,
     /// `policy.on_unreachable`.
-    pub on_unreachable: OnUnreachable,
+    pub on_unreachable: UnreachablePortPolicy,
     /// Whether `health.service_ports` names both ports, even where HAProxy binds only the first.
     pub names_ports: bool,
 }
@@ -51,13 +51,13 @@ impl Setup {
             vips: 1,
             lifetime_s: 0,
             preferred: None,
-            routing: Routing::Single,
+            routing: RoutingMode::Single,
             changes_routing: false,
             layout: Layout::OneEach,
             min_hold_s: 10,
             elastic_ips: 0,
             occupied: None,
-            on_unreachable: OnUnreachable::Move,
+            on_unreachable: UnreachablePortPolicy::Move,
             names_ports: false,
         }
     }
@@ -249,7 +249,7 @@ impl Conditions {
             setup.layout = Layout::ALL[rng.random_range(0..Layout::ALL.len())];
             setup.changes_routing = rng.random_range(0..4) == 0;
             if !setup.changes_routing || rng.random() {
-                setup.routing = Routing::Zonal;
+                setup.routing = RoutingMode::Zonal;
             }
             // With a short hold, tables return while the faults still happen.
             if rng.random() {
@@ -337,7 +337,8 @@ impl Conditions {
             let (mut at, mut routing) = (from, self.setup.routing);
             for _ in 0..rng.random_range(1..=3) {
                 at += (to - at) * rng.random_range(0..700) / 1_000;
-                routing = if routing == Routing::Single { Routing::Zonal } else { Routing::Single };
+                routing =
+                    if routing == RoutingMode::Single { RoutingMode::Zonal } else { RoutingMode::Single };
                 schedule.add(at, Act::Routing(routing));
             }
         }

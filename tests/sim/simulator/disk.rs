@@ -17,11 +17,11 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{GroupId, Incarnation};
-use vipd_raft::store::{DurableState, Probe, StoreError};
-use vipd_raft::types::{Entry, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use vipd_model::{ClusterId, Incarnation};
+use vipd_raft::store::{DiskProbeResult, DurableState, StoreError};
+use vipd_raft::types::{LogId, RaftLogEntry, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use vipd_runtime as runtime;
-use vipd_runtime::simulated::{Host, true_now};
+use vipd_runtime::simulated::{SimulatedHost, true_now};
 
 /// The contents of a data directory.
 #[derive(Clone, Default)]
@@ -29,11 +29,11 @@ struct Content {
     incarnation: u64,
     /// The number of changes to the directory.
     changes: u64,
-    group: Option<GroupId>,
+    group: Option<ClusterId>,
     forming: Option<Vec<u8>>,
     longest_lease_ms: u64,
     vote: Option<Vote>,
-    log: BTreeMap<u64, Arc<Entry>>,
+    log: BTreeMap<u64, Arc<RaftLogEntry>>,
     purged: Option<LogId>,
     last: Option<LogId>,
     snapshot: Option<Arc<(SnapshotMeta, Vec<u8>)>>,
@@ -171,7 +171,7 @@ impl Disk {
     }
 
     /// Appends entries to the log, replacing any with the same index.
-    pub fn write(&self, entries: impl IntoIterator<Item = Entry>) {
+    pub fn write(&self, entries: impl IntoIterator<Item = RaftLogEntry>) {
         self.lock().change(|content| {
             for entry in entries {
                 content.last = Some(entry.log_id);
@@ -181,13 +181,13 @@ impl Disk {
     }
 
     /// The entries of the log from `first` to `last`.
-    pub fn entries(&self, first: u64, last: u64) -> Vec<Entry> {
+    pub fn entries(&self, first: u64, last: u64) -> Vec<RaftLogEntry> {
         let p = self.lock();
         p.written
             .log
             .range(first..)
             .take_while(|(index, _)| **index <= last)
-            .map(|(_, e)| Entry::clone(e))
+            .map(|(_, e)| RaftLogEntry::clone(e))
             .collect()
     }
 
@@ -248,7 +248,7 @@ impl Disk {
     }
 
     /// Opens the directory for one life of the daemon. `on_fatal` is called if a save fails.
-    pub fn open(&self, host: &Host, on_fatal: impl Fn() + Send + Sync + 'static) -> SimStore {
+    pub fn open(&self, host: &SimulatedHost, on_fatal: impl Fn() + Send + Sync + 'static) -> SimStore {
         let fresh = {
             let mut p = self.lock();
             if std::mem::take(&mut p.is_abandoned) {
@@ -295,13 +295,13 @@ impl Disk {
     }
 
     /// Times the sync of a small write. The probe never fails, and saves no other data.
-    async fn probe(&self) -> Probe {
+    async fn probe(&self) -> DiskProbeResult {
         let (began, trouble) = (true_now(), self.lock().trouble);
         let (least, most) = self.lock().quality.fsync_us;
         let usual = Duration::from_micros(self.lock().rng.random_range(least..=most));
         self.sync(if let Some(DiskTrouble::Slow(fsync)) = trouble { fsync } else { usual }).await;
         let is_full = matches!(trouble, Some(DiskTrouble::Full | DiskTrouble::Exhausted));
-        Probe { sync: true_now() - began, free_bytes: Some(if is_full { 0 } else { 1 << 30 }) }
+        DiskProbeResult { sync_time: true_now() - began, free_bytes: Some(if is_full { 0 } else { 1 << 30 }) }
     }
 
     fn delay(&self) -> (Duration, bool) {
@@ -335,7 +335,7 @@ enum Job {
     /// An append, with the store's counter of unsaved appends.
     Append(IOFlushed<TypeConfig>, Arc<AtomicUsize>),
     Saved(oneshot::Sender<()>),
-    Probe(oneshot::Sender<Probe>),
+    Probe(oneshot::Sender<DiskProbeResult>),
 }
 
 impl Job {
@@ -443,7 +443,7 @@ impl DurableState for SimStore {
         Ok(())
     }
 
-    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+    fn probe(&self) -> BoxFuture<'_, Option<DiskProbeResult>> {
         let (tx, rx) = oneshot::channel();
         let _ = self.queue.send(Job::Probe(tx));
         Box::pin(async move { rx.await.ok() })
@@ -457,11 +457,11 @@ impl DurableState for SimStore {
         (self.on_fatal)();
     }
 
-    fn group(&self) -> Option<GroupId> {
+    fn group(&self) -> Option<ClusterId> {
         self.disk.lock().written.group
     }
 
-    fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn set_group(&self, group: ClusterId) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(self.change(move |c| c.group = Some(group)))
     }
 
@@ -525,14 +525,14 @@ impl RaftLogReader<TypeConfig> for SimStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<RaftLogEntry>, io::Error> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         if let (Bound::Included(a), Bound::Excluded(b)) = bounds
             && a >= b
         {
             return Ok(Vec::new());
         }
-        Ok(self.disk.lock().written.log.range(bounds).map(|(_, entry)| Entry::clone(entry)).collect())
+        Ok(self.disk.lock().written.log.range(bounds).map(|(_, entry)| RaftLogEntry::clone(entry)).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -572,7 +572,7 @@ impl RaftLogStorage<TypeConfig> for SimStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftLogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.disk.write(entries);

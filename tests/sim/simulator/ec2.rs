@@ -19,12 +19,15 @@ use vipd_cloud_traits::Cloud;
 use vipd_cloud_traits::fence::AttemptFence;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::{
-    CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,
+    CloudError, Ec2RequestStamp, FencingReason, ObservedRoutes, RouteDestination, RouteSwap, SubnetZones,
+    SwapAction, SwapOutcome,
 };
-use vipd_model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId, millis};
+use vipd_model::{
+    EniId, Epoch, ObservedRoute, ObservedRouteMap, RouteKey, RouteResource, RouteTableId, millis,
+};
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::simulated::{Host, Simulation, true_now};
+use vipd_runtime::simulated::{SimulatedHost, Simulation, true_now};
 
 use crate::checks::referee::{Referee, Sent};
 use crate::invariants::Observation;
@@ -138,18 +141,18 @@ pub fn spare_route() -> RouteKey {
 
 struct Account {
     /// Where the route in [`SPARE_TABLE`] points, and the members whose file lists that table.
-    spare_target: Observed,
+    spare_target: ObservedRoute,
     spare_listed_by: BTreeSet<usize>,
     subnets: SubnetZones,
     /// The address with which a foreign Elastic IP is associated.
-    foreign_ip: Option<Destination>,
+    foreign_ip: Option<RouteDestination>,
     /// When each Elastic IP was last associated by a call.
     associated_at: BTreeMap<RouteKey, Duration>,
-    routes: RouteMap,
-    past: VecDeque<(Duration, RouteMap)>,
+    routes: ObservedRouteMap,
+    past: VecDeque<(Duration, ObservedRouteMap)>,
     /// Where packets go. They follow each change after a delay within `route_lag`, in the order of the changes.
-    effective: RouteMap,
-    coming: Vec<(Duration, RouteKey, Observed)>,
+    effective: ObservedRouteMap,
+    coming: Vec<(Duration, RouteKey, ObservedRoute)>,
     route_lag: RangeInclusive<Duration>,
     tables: Vec<RouteTableId>,
     /// The tables that the members list, and that no longer exist.
@@ -166,12 +169,12 @@ struct Account {
     /// The members that a lasting trouble has cut off from EC2.
     without_ec2: BTreeSet<usize>,
     /// Each table or Elastic IP that EC2 denies, with the member that it is denied to.
-    denied: BTreeSet<(Resource, usize)>,
+    denied: BTreeSet<(RouteResource, usize)>,
     /// The interfaces that EC2 refuses as a target, for any caller.
     refused_targets: BTreeSet<String>,
     /// For each member and Elastic IP: the target in the last read, and whether a read has shown a change since the
     /// last call.
-    shown: BTreeMap<(usize, RouteKey), (Observed, bool)>,
+    shown: BTreeMap<(usize, RouteKey), (ObservedRoute, bool)>,
     /// The members whose present process has completed a read.
     have_read: BTreeSet<usize>,
     /// Whether reading all tables takes many pages.
@@ -207,7 +210,7 @@ const REFILL: Duration = Duration::from_millis(200);
 impl Ec2 {
     pub fn new(
         seed: u64,
-        routes: RouteMap,
+        routes: ObservedRouteMap,
         subnets: SubnetZones,
         route_lag: RangeInclusive<Duration>,
         referee: Referee,
@@ -215,7 +218,7 @@ impl Ec2 {
         let tables: BTreeSet<_> = routes.keys().filter_map(table_of).cloned().collect();
         referee.set_initial_routes(&routes);
         let account = Account {
-            spare_target: Observed::Active(Some("eni-0f".parse().expect("an ENI's id"))),
+            spare_target: ObservedRoute::Active(Some("eni-0f".parse().expect("an ENI's id"))),
             spare_listed_by: BTreeSet::new(),
             subnets,
             foreign_ip: None,
@@ -266,11 +269,11 @@ impl Ec2 {
         self.lock().held > 0
     }
 
-    pub fn routes(&self) -> RouteMap {
+    pub fn routes(&self) -> ObservedRouteMap {
         self.lock().routes.clone()
     }
 
-    pub fn spare_target(&self) -> Observed {
+    pub fn spare_target(&self) -> ObservedRoute {
         self.lock().spare_target.clone()
     }
 
@@ -281,7 +284,7 @@ impl Ec2 {
     }
 
     /// The routes that packets follow at this moment. They lag behind [`Self::routes`].
-    pub fn effective_routes(&self) -> RouteMap {
+    pub fn effective_routes(&self) -> ObservedRouteMap {
         let a = &mut *self.lock();
         let due = a.coming.extract_if(.., |(at, ..)| *at <= true_now());
         a.effective.extend(due.map(|(_, route, target)| (route, target)));
@@ -312,7 +315,7 @@ impl Ec2 {
     }
 
     /// Denies `seat` any further change to `table`.
-    pub fn deny(&self, table: &Resource, seat: usize) {
+    pub fn deny(&self, table: &RouteResource, seat: usize) {
         self.lock().denied.insert((table.clone(), seat));
     }
 
@@ -321,7 +324,7 @@ impl Ec2 {
         self.lock().refused_targets.insert(crate::simulator::member::eni(seat));
     }
 
-    fn record_read(&self, seat: usize, routes: &RouteMap) {
+    fn record_read(&self, seat: usize, routes: &ObservedRouteMap) {
         for (route, target) in routes.iter().filter(|(route, _)| route.is_elastic()) {
             let mut a = self.lock();
             let (last, has_changed) = a.shown.entry((seat, route.clone())).or_insert((target.clone(), false));
@@ -340,11 +343,11 @@ impl Ec2 {
     }
 
     /// Associates an Elastic IP that does not belong to the group.
-    pub fn associate_foreign_ip(&self, destination: Destination) {
+    pub fn associate_foreign_ip(&self, destination: RouteDestination) {
         self.lock().foreign_ip = Some(destination);
     }
 
-    pub fn has_foreign_ip_on(&self, destination: &Destination) -> bool {
+    pub fn has_foreign_ip_on(&self, destination: &RouteDestination) -> bool {
         self.lock().foreign_ip.as_ref() == Some(destination)
     }
 
@@ -392,19 +395,19 @@ impl Ec2 {
     }
 
     /// Whether `seat` could change the routes of `table` now.
-    pub fn may_change(&self, seat: usize, table: &Resource) -> bool {
+    pub fn may_change(&self, seat: usize, table: &RouteResource) -> bool {
         let a = self.lock();
         // Without any read, a member cannot know whether it would displace a foreign Elastic IP.
         let cannot_read = matches!(a.read_trouble, Some(ReadTrouble::Throttled | ReadTrouble::Slow));
-        if matches!(table, Resource::ElasticIp(_)) && cannot_read && !a.have_read.contains(&seat) {
+        if matches!(table, RouteResource::ElasticIp(_)) && cannot_read && !a.have_read.contains(&seat) {
             return false;
         }
         !a.is_lost(seat) && !a.swap_troubles.contains_key(&seat) && !a.denied.contains(&(table.clone(), seat))
     }
 
     /// Why EC2 refuses `seat` this swap, if it does.
-    fn refusal(&self, seat: usize, swap: &Swap) -> Option<CloudError> {
-        let (table, action) = (&swap.route.resource(), swap.verb.action());
+    fn refusal(&self, seat: usize, swap: &RouteSwap) -> Option<CloudError> {
+        let (table, action) = (&swap.route.resource(), swap.action.api_name());
         let mut a = self.lock();
         if table_of(&swap.route).is_some_and(|table| a.deleted.contains(table)) {
             a.faults.not_found += 1;
@@ -430,7 +433,7 @@ impl Ec2 {
     pub fn set(&self, route: &RouteKey, eni: &EniId) {
         let mut a = self.lock();
         if route.id() == SPARE_TABLE {
-            a.spare_target = Observed::Active(Some(eni.clone()));
+            a.spare_target = ObservedRoute::Active(Some(eni.clone()));
             return;
         }
         let before = a.routes.clone();
@@ -438,7 +441,7 @@ impl Ec2 {
         while a.past.len() > HISTORY_LENGTH {
             a.past.pop_front();
         }
-        let target = Observed::Active(Some(eni.clone()));
+        let target = ObservedRoute::Active(Some(eni.clone()));
         if a.routes.insert(route.clone(), target.clone()).as_ref() != Some(&target) {
             let (least, most) = a.route_lag.clone().into_inner();
             let lag = if route.is_elastic() {
@@ -543,7 +546,7 @@ impl Ec2 {
     }
 
     /// The routes that a read returns, which may be stale.
-    fn seen(&self) -> RouteMap {
+    fn seen(&self) -> ObservedRouteMap {
         let mut a = self.lock();
         let most = a.quality.lag_ms;
         let mut lag = Duration::from_millis(a.rng.random_range(0..=most));
@@ -560,7 +563,7 @@ impl Ec2 {
         old.unwrap_or_else(|| a.routes.clone())
     }
 
-    async fn execute(self, swap: Swap, after: Duration, sent: Sent) {
+    async fn execute(self, swap: RouteSwap, after: Duration, sent: Sent) {
         self.lock().held += 1;
         Simulation::sleep(after).await;
         self.lock().held -= 1;
@@ -574,10 +577,11 @@ impl Ec2 {
     }
 
     /// Reports an association to the referee at the moment when it is sent.
-    fn association_leaves(&self, seat: usize, swap: &Swap, epoch: Epoch) {
-        let private_ip = if let Verb::Associate(ip) = swap.verb { Some(ip) } else { None };
-        let displaces = self.has_foreign_ip_on(&Destination { eni: swap.eni.clone(), private_ip });
-        let is_right = self.lock().routes.get(&swap.route) == Some(&Observed::Active(Some(swap.eni.clone())));
+    fn association_leaves(&self, seat: usize, swap: &RouteSwap, epoch: Epoch) {
+        let private_ip = if let SwapAction::Associate(ip) = swap.action { Some(ip) } else { None };
+        let displaces = self.has_foreign_ip_on(&RouteDestination { eni: swap.eni.clone(), private_ip });
+        let is_right =
+            self.lock().routes.get(&swap.route) == Some(&ObservedRoute::Active(Some(swap.eni.clone())));
         let has_news = self
             .lock()
             .shown
@@ -619,7 +623,7 @@ const READ: &str = "DescribeRouteTables";
 struct ShutOnDrop {
     fence: Arc<AttemptFence>,
     ec2: Ec2,
-    caller: Host,
+    caller: SimulatedHost,
     number: u64,
     ended: bool,
 }
@@ -650,21 +654,21 @@ impl SimCloud {
     async fn attempt(
         &self,
         number: u64,
-        swap: &Swap,
+        swap: &RouteSwap,
         permit: Permit,
         gate: &Arc<Gate>,
         fence: &AttemptFence,
-    ) -> Outcome {
+    ) -> SwapOutcome {
         let began = clock::now();
         runtime::sleep(self.ec2.connect_time()).await;
         self.reached().await;
         if let Err(error) = fence.pass() {
-            return match error.downcast::<Fenced>() {
+            return match error.downcast::<FencingReason>() {
                 Ok(why) => {
                     self.ec2.lock().faults.fenced += 1;
-                    Outcome::Fenced(*why)
+                    SwapOutcome::Fenced(*why)
                 }
-                Err(_) => Outcome::Refused(self.timed_out(SWAP)),
+                Err(_) => SwapOutcome::Refused(self.timed_out(SWAP)),
             };
         }
         let sent = self.ec2.referee.bytes_leave(self.seat, number, swap, permit, gate, began);
@@ -682,21 +686,21 @@ impl SimCloud {
         }
         if self.ec2.throttles_swap(&swap.route, permit.epoch()) {
             runtime::sleep(there * 2).await;
-            return Outcome::Refused(CloudError::Throttled { action: SWAP });
+            return SwapOutcome::Refused(CloudError::Throttled { action: SWAP });
         }
         if let Some(refusal) = self.ec2.refusal(self.seat, swap) {
             runtime::sleep(there * 2).await;
-            return Outcome::Refused(refusal);
+            return SwapOutcome::Refused(refusal);
         }
         let outcome = match self.ec2.fate() {
             Fate::Done => {
                 run(there);
-                Outcome::Done { request_id: Some(format!("req-{}", sent.serial)) }
+                SwapOutcome::Done { request_id: Some(format!("req-{}", sent.serial)) }
             }
-            Fate::Refused => Outcome::Refused(error(SWAP, "InvalidParameterValue")),
+            Fate::Refused => SwapOutcome::Refused(error(SWAP, "InvalidParameterValue")),
             Fate::FailsAfter => {
                 run(there);
-                Outcome::Unknown(error(SWAP, "InternalError"))
+                SwapOutcome::Unknown(error(SWAP, "InternalError"))
             }
             Fate::AnswerLost => {
                 run(there);
@@ -713,17 +717,17 @@ impl SimCloud {
 }
 
 impl SimCloud {
-    async fn troubled_swap(&self, trouble: SwapTrouble) -> Outcome {
+    async fn troubled_swap(&self, trouble: SwapTrouble) -> SwapOutcome {
         let (kind, outcome) = match trouble {
             SwapTrouble::Unavailable => {
-                ("swap answered with 503", Some(Outcome::Unknown(error(SWAP, "Unavailable"))))
+                ("swap answered with 503", Some(SwapOutcome::Unknown(error(SWAP, "Unavailable"))))
             }
             SwapTrouble::InvalidParameter => {
-                ("swap rejected as invalid", Some(Outcome::Refused(error(SWAP, "InvalidParameterValue"))))
+                ("swap rejected as invalid", Some(SwapOutcome::Refused(error(SWAP, "InvalidParameterValue"))))
             }
             SwapTrouble::Timeout => ("swap never answered", None),
             SwapTrouble::NotApplied => {
-                ("swap accepted, not applied", Some(Outcome::Done { request_id: None }))
+                ("swap accepted, not applied", Some(SwapOutcome::Done { request_id: None }))
             }
         };
         self.ec2.referee.count(kind);
@@ -765,7 +769,7 @@ const PAGES: usize = 5;
 
 impl SimCloud {
     /// Reads one page. If there are several `pages`, each takes most of the attempt timeout.
-    async fn page(&self, pages: usize) -> Result<RouteMap, CloudError> {
+    async fn page(&self, pages: usize) -> Result<ObservedRouteMap, CloudError> {
         let read = async {
             self.reached().await;
             if pages > 1 {
@@ -781,10 +785,10 @@ impl SimCloud {
 }
 
 impl Cloud for SimCloud {
-    async fn read_routes(&self, _: &[EniId], _: Stamp) -> Result<ObservedRoutes, CloudError> {
+    async fn read_routes(&self, _: &[EniId], _: Ec2RequestStamp) -> Result<ObservedRoutes, CloudError> {
         let mut tables = self.ec2.lock().tables.clone();
         let pages = if self.ec2.lock().many_pages { PAGES } else { 1 };
-        let mut routes = RouteMap::new();
+        let mut routes = ObservedRouteMap::new();
         for page in 0..pages {
             // Each page shows its tables as they are when it is read.
             let seen = self.page(pages).await?;
@@ -821,7 +825,7 @@ impl Cloud for SimCloud {
         Ok(observed)
     }
 
-    async fn read_zones(&self, _: Stamp) -> Result<SubnetZones, CloudError> {
+    async fn read_zones(&self, _: Ec2RequestStamp) -> Result<SubnetZones, CloudError> {
         self.page(1).await?;
         let account = self.ec2.lock();
         let mut subnets = account.subnets.clone();
@@ -833,9 +837,9 @@ impl Cloud for SimCloud {
         Ok(subnets)
     }
 
-    async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
+    async fn swap(&self, swap: RouteSwap, permit: Permit, gate: Arc<Gate>) -> SwapOutcome {
         let fence = Arc::new(AttemptFence::new(permit, Arc::clone(&gate)));
-        let caller = Host::current().expect("a member calls");
+        let caller = SimulatedHost::current().expect("a member calls");
         let number = self.ec2.referee.attempt_begins(self.seat, permit, self.attempt_timeout);
         self.ec2.referee.see(&Observation::Attempts { swap: &swap, epoch: permit.epoch() });
         let ec2 = self.ec2.clone();
@@ -843,17 +847,17 @@ impl Cloud for SimCloud {
         let attempt = self.attempt(number, &swap, permit, &gate, &fence);
         let outcome = runtime::timeout(self.attempt_timeout, attempt).await;
         shut.ended = true;
-        if swap.route.is_elastic() && matches!(outcome, Ok(Outcome::Done { .. })) {
+        if swap.route.is_elastic() && matches!(outcome, Ok(SwapOutcome::Done { .. })) {
             self.ec2.referee.see(&Observation::Associated { swap: &swap, epoch: permit.epoch() });
         }
         match outcome {
             Ok(outcome) => outcome,
-            Err(_) if fence.shut() => Outcome::Refused(self.timed_out(SWAP)),
-            Err(_) => Outcome::Unknown(self.timed_out(SWAP)),
+            Err(_) if fence.shut() => SwapOutcome::Refused(self.timed_out(SWAP)),
+            Err(_) => SwapOutcome::Unknown(self.timed_out(SWAP)),
         }
     }
 
-    async fn dry_run(&self, swap: Swap, _: Stamp) -> Result<(), CloudError> {
+    async fn dry_run(&self, swap: RouteSwap, _: Ec2RequestStamp) -> Result<(), CloudError> {
         let ask = async {
             self.reached().await;
             runtime::sleep(self.ec2.one_way()).await;
@@ -871,8 +875,8 @@ impl Cloud for SimCloud {
 }
 
 /// Builds a route for every VIP in every table, all pointing at `eni`.
-pub fn routes(tables: &[&str], vips: &[&str], eni: &str) -> RouteMap {
-    let target = || Observed::Active(Some(eni.parse().expect("an ENI's id")));
+pub fn routes(tables: &[&str], vips: &[&str], eni: &str) -> ObservedRouteMap {
+    let target = || ObservedRoute::Active(Some(eni.parse().expect("an ENI's id")));
     let each = tables.iter().flat_map(|table| vips.iter().map(|vip| route(table, vip)));
     each.map(|route| (route, target())).collect()
 }

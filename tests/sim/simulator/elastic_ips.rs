@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use vipd_model::route::{Destination, ElasticIp};
-use vipd_model::{AllocationId, RouteKey, RouteMap};
+use vipd_model::route::{ElasticIp, RouteDestination};
+use vipd_model::{AllocationId, ObservedRouteMap, RouteKey};
 
 use crate::simulator::member::{eni, seat_behind};
 
@@ -22,14 +22,17 @@ pub fn private_ip(number: usize, seat: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, seat as u8, 20 + number as u8)
 }
 
-pub fn destination(route: &RouteKey, seat: usize) -> Destination {
+pub fn destination(route: &RouteKey, seat: usize) -> RouteDestination {
     let number = ELASTIC_IPS.iter().position(|id| *id == route.id());
     let private_ip = number.map(|number| private_ip(number, seat));
-    Destination { eni: eni(seat).parse().expect("an ENI's id"), private_ip }
+    RouteDestination { eni: eni(seat).parse().expect("an ENI's id"), private_ip }
 }
 
 /// What DescribeAddresses shows: the group's Elastic IPs, and a `foreign` one.
-pub fn described(routes: &RouteMap, foreign: Option<Destination>) -> BTreeMap<AllocationId, ElasticIp> {
+pub fn described(
+    routes: &ObservedRouteMap,
+    foreign: Option<RouteDestination>,
+) -> BTreeMap<AllocationId, ElasticIp> {
     let own = routes.iter().filter(|(route, _)| route.is_elastic());
     let own = own.map(|(route, seen)| (route.id(), seat_behind(seen).map(|seat| destination(route, seat))));
     let describe = |((id, association), host): ((&str, _), u8)| {

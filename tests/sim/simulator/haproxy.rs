@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vipd_model::{Counters, ProxiesDown, Traffic};
+use vipd_model::{BackendCounters, FrontendCounters, ProxyStates};
 
 /// The only frontend.
 pub const FRONTEND: &str = "web";
@@ -35,8 +35,8 @@ impl Backend {
 #[derive(Clone, Default, Debug)]
 pub struct Backends {
     states: BTreeMap<&'static str, Backend>,
-    counters: BTreeMap<&'static str, Counters>,
-    traffic: Traffic,
+    counters: BTreeMap<&'static str, BackendCounters>,
+    traffic: FrontendCounters,
     /// The frontend chooses no backend, so every request gets a 503.
     pub has_lost_rules: bool,
 }
@@ -82,7 +82,8 @@ impl Backends {
     pub fn count_at_frontend(&mut self, name: &str, requests: u64) {
         let answered = if self.is_down(name) || self.has_lost_rules { 0 } else { requests };
         let errors = requests.saturating_sub(answered);
-        self.traffic = Traffic { is_http: true, requests, answered, errors, denied: 0 }.plus(self.traffic);
+        self.traffic =
+            FrontendCounters { is_http: true, requests, answered, errors, denied: 0 }.plus(self.traffic);
     }
 
     pub fn has_turned_clients_away(&self) -> bool {
@@ -90,7 +91,7 @@ impl Backends {
     }
 
     /// `required` is `health.required_backends`.
-    pub fn reading(&self, required: &BTreeSet<String>) -> Option<ProxiesDown> {
+    pub fn reading(&self, required: &BTreeSet<String>) -> Option<ProxyStates> {
         let names = || self.states.keys().copied();
         let down: Vec<&str> = names().filter(|name| self.get(name) == Some(Backend::Down)).collect();
         let with_servers = self.states.values().filter(|backend| backend.has_servers());
@@ -100,7 +101,7 @@ impl Backends {
         };
         let counted = names().filter(|name| required.contains(*name) || down.contains(name));
         let has_servers = |name: &String| Some((name.clone(), self.get(name)?.has_servers()));
-        (!self.states.is_empty()).then(|| ProxiesDown {
+        (!self.states.is_empty()).then(|| ProxyStates {
             count: down.len() as u32,
             is_total: has_server == Some(false),
             are_all_servers_down: has_server == Some(false),
@@ -111,7 +112,7 @@ impl Backends {
             counters: counted
                 .map(|name| (name.to_owned(), self.counters.get(name).copied().unwrap_or_default()))
                 .collect(),
-            backends: vipd_model::Backends {
+            backends: vipd_model::BackendStates {
                 has_server,
                 up: required_if(|backend| backend.is_some_and(|backend| backend != Backend::Down)),
                 down: required_if(|backend| backend == Some(Backend::Down)),
@@ -123,7 +124,7 @@ impl Backends {
                     .collect(),
                 on_backups: required_if(|backend| backend == Some(Backend::OnBackups)),
                 has_servers: required.iter().filter_map(has_servers).collect(),
-                ..vipd_model::Backends::default()
+                ..vipd_model::BackendStates::default()
             },
         })
     }

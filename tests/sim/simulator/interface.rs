@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use vipd_datapath::Interface;
+use vipd_datapath::VipInterface;
 use vipd_engine::decide::Permit;
 use vipd_model::Vip;
-use vipd_net::NetError;
+use vipd_net::NetlinkError;
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::{Simulation, true_now};
 
@@ -202,23 +202,23 @@ impl SimInterface {
     }
 }
 
-impl Interface for SimInterface {
-    async fn add(&self, vip: Vip, _: &Permit) -> Result<(), NetError> {
+impl VipInterface for SimInterface {
+    async fn add(&self, vip: Vip, _: &Permit) -> Result<(), NetlinkError> {
         self.restore(vip).await
     }
 
-    async fn restore(&self, vip: Vip) -> Result<(), NetError> {
+    async fn restore(&self, vip: Vip) -> Result<(), NetlinkError> {
         runtime::sleep(NETLINK_LATENCY).await;
         if self.refuses(vip) {
             self.lock().refusals += 1;
             let source = io::Error::from(io::ErrorKind::PermissionDenied);
-            return Err(NetError::Refused { what: "setting an address", source });
+            return Err(NetlinkError::Refused { what: "setting an address", source });
         }
         self.set(vip);
         Ok(())
     }
 
-    async fn renew(&self, vip: Vip) -> Result<(), NetError> {
+    async fn renew(&self, vip: Vip) -> Result<(), NetlinkError> {
         runtime::sleep(NETLINK_LATENCY).await;
         if self.present().contains(&vip) {
             self.set(vip);
@@ -226,7 +226,7 @@ impl Interface for SimInterface {
         Ok(())
     }
 
-    async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetError> {
+    async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetlinkError> {
         runtime::sleep(NETLINK_LATENCY).await;
         let limit = true_now() + lifetime;
         let end = self.lock().present.get(&vip).copied();
@@ -236,7 +236,7 @@ impl Interface for SimInterface {
         Ok(())
     }
 
-    async fn remove(&self, vip: Vip, _: impl FnOnce(usize) + Send + 'static) -> Result<(), NetError> {
+    async fn remove(&self, vip: Vip, _: impl FnOnce(usize) + Send + 'static) -> Result<(), NetlinkError> {
         runtime::sleep(NETLINK_LATENCY).await;
         self.clients.close_sockets_of(self.seat, vip);
         if self.change(|present| present.remove(&vip).is_some()) {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use vipd_datapath::relay_datapath::{
-    ANSWER_LIFETIME, HOLDER_LIFETIME, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
-    TRAFFIC_LIFETIME,
+    ANSWER_LIFETIME, HOLDER_LIFETIME, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, RelayDatapath, RelayError,
+    RelayPeer, RelayProbeResults, TRAFFIC_LIFETIME,
 };
-use vipd_engine::decide::{Directions, HostState, Permit};
+use vipd_engine::decide::{Permit, ProbedHostState, RelayDirections};
 use vipd_model::Name;
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
@@ -45,7 +45,7 @@ struct Kernel {
     directed_until: Duration,
     entered: Option<Duration>,
     /// The newest answer of each member, and when it arrived.
-    answers: BTreeMap<usize, (Duration, HostState)>,
+    answers: BTreeMap<usize, (Duration, ProbedHostState)>,
 }
 
 enum Message {
@@ -60,7 +60,7 @@ enum Message {
     Release,
     Answer {
         from: usize,
-        state: HostState,
+        state: ProbedHostState,
     },
 }
 
@@ -280,7 +280,7 @@ impl SimRelay {
     }
 
     /// Sends one message about each member. Each can be lost or delayed separately.
-    fn send_directions(&self, to: usize, directions: &Directions, is_by_owner: bool) {
+    fn send_directions(&self, to: usize, directions: &RelayDirections, is_by_owner: bool) {
         let mut hosts = self.kernels.lock();
         let known = &hosts.kernels[self.seat].switches;
         if !self.is_prepared.load(Ordering::Relaxed) || (to != self.seat && !known.contains_key(&to)) {
@@ -288,16 +288,17 @@ impl SimRelay {
         }
         let subjects: Vec<usize> =
             known.keys().copied().chain([self.seat]).filter(|about| *about != to).collect();
-        let has_target =
-            subjects.iter().any(|about| directions.new.as_ref() == Some(&self.kernels.names[*about]));
+        let has_target = subjects
+            .iter()
+            .any(|about| directions.new_connections_to.as_ref() == Some(&self.kernels.names[*about]));
         let is_searching = directions.is_searching(&self.kernels.names[to]);
         for about in subjects {
             let name = &self.kernels.names[about];
             let is = |one: &Option<Name>| one.as_ref() == Some(name);
             let switches = [
-                is(&directions.new),
+                is(&directions.new_connections_to),
                 is(&directions.spare),
-                directions.likely.contains(name),
+                directions.likely_holders.contains(name),
                 directions.holders.contains(name),
             ];
             if let Some(delay) = self.delay(&hosts, self.seat, to) {
@@ -323,10 +324,10 @@ impl SimRelay {
         let mut hosts = self.kernels.lock();
         for from in hosts.kernels[self.seat].switches.keys().copied().collect::<Vec<_>>() {
             let has_address = !self.kernels.interfaces[from].present().is_empty();
-            let state = HostState {
+            let state = ProbedHostState {
                 has_address,
                 has_traffic: hosts.kernels[from].traffic_age().is_some(),
-                ..HostState::default()
+                ..ProbedHostState::default()
             };
             if let Some(there) = self.delay(&hosts, self.seat, from)
                 && let Some(back) = self.delay(&hosts, from, self.seat)
@@ -337,8 +338,8 @@ impl SimRelay {
     }
 }
 
-impl Relay for SimRelay {
-    async fn prepare(&self, others: BTreeSet<Peer>) -> Result<(), RelayError> {
+impl RelayDatapath for SimRelay {
+    async fn prepare(&self, others: BTreeSet<RelayPeer>) -> Result<(), RelayError> {
         runtime::sleep(REQUEST_TIME).await;
         let switches = &mut self.kernels.lock().kernels[self.seat].switches;
         let seats = others.iter().map(|other| self.seat_of(&other.name));
@@ -352,11 +353,11 @@ impl Relay for SimRelay {
         self.prepared.notified().await;
     }
 
-    fn suggest(&self, directions: &Directions) {
+    fn suggest(&self, directions: &RelayDirections) {
         self.send_directions(self.seat, directions, false);
     }
 
-    fn direct(&self, host: &Name, directions: &Directions, permit: &Permit) {
+    fn direct(&self, host: &Name, directions: &RelayDirections, permit: &Permit) {
         self.check_term(host, permit);
         self.send_directions(self.seat_of(host), directions, true);
     }
@@ -371,9 +372,9 @@ impl Relay for SimRelay {
         }
     }
 
-    async fn probe(&self) -> Result<Probes, RelayError> {
+    async fn probe(&self) -> Result<RelayProbeResults, RelayError> {
         if !self.is_prepared.load(Ordering::Relaxed) {
-            return Ok(Probes::default());
+            return Ok(RelayProbeResults::default());
         }
         self.send_probes();
         runtime::sleep(ANSWER_WAIT).await;
@@ -383,7 +384,7 @@ impl Relay for SimRelay {
             (self.kernels.names[*seat].clone(), answer.filter(|(age, _)| *age < ANSWER_LIFETIME))
         };
         let answers = kernel.switches.keys().map(answer).collect();
-        Ok(Probes { answers, traffic_age: kernel.traffic_age(), is_stalled: false })
+        Ok(RelayProbeResults { answers, traffic_age: kernel.traffic_age(), is_stalled: false })
     }
 
     async fn count_connections(&self) -> Result<usize, RelayError> {

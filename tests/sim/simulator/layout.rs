@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vipd_model::route::SubnetZones;
-use vipd_model::{RouteKey, Routing};
+use vipd_model::{RouteKey, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -86,7 +86,7 @@ impl World {
         // The leadership returns to the Elastic IPs only when their server has learned that its denials are over.
         let has_denial =
             self.conditions.troubles.iter().any(|trouble| matches!(trouble, Trouble::Denied { .. }));
-        let has_to_learn = has_denial && self.routing == Routing::Single;
+        let has_to_learn = has_denial && self.routing == RoutingMode::Single;
         let began = true_now();
         let (mut via, mut was_healed) = (0, false);
         loop {
@@ -117,7 +117,7 @@ impl World {
         if !self.env.setup.may_serve(owner) {
             return Err(format!("the owner {owner} cannot receive every Elastic IP"));
         }
-        if self.routing == Routing::Single {
+        if self.routing == RoutingMode::Single {
             let routes = self.env.ec2.routes();
             let mut servers = routes
                 .iter()

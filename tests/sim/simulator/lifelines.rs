@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use tokio::sync::oneshot;
-use vipd_raft::{End, Held};
+use vipd_raft::{LifelineEnd, OpenLifeline};
 use vipd_runtime::simulated::Simulation;
 
 use crate::simulator::network::{Leg, Wires};
@@ -19,7 +19,7 @@ const ATTEMPTS: u32 = 8;
 pub struct Line {
     holder: usize,
     leader: usize,
-    end: oneshot::Sender<End>,
+    end: oneshot::Sender<LifelineEnd>,
 }
 
 /// The open lifelines, and counts of those that have ended.
@@ -43,7 +43,12 @@ impl Lines {
 }
 
 impl Wires {
-    pub(crate) async fn open_lifeline(self, from: usize, to: usize, greeting: Vec<u8>) -> io::Result<Held> {
+    pub(crate) async fn open_lifeline(
+        self,
+        from: usize,
+        to: usize,
+        greeting: Vec<u8>,
+    ) -> io::Result<OpenLifeline> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         if self.endpoint(to).is_none() {
             Simulation::sleep(Duration::from_micros(500)).await;
@@ -56,15 +61,16 @@ impl Wires {
         let principal = self.principal(from);
         host.spawn(async move {
             let (end, held) = oneshot::channel();
-            let answer = lifelines.admit(&principal, &greeting).map_err(io::Error::other).map(|_| {
-                wires.with_lines(|lines| lines.held.push(Line { holder: from, leader: to, end }));
-                held
-            });
+            let answer =
+                lifelines.validate_greeting(&principal, &greeting).map_err(io::Error::other).map(|_| {
+                    wires.with_lines(|lines| lines.held.push(Line { holder: from, leader: to, end }));
+                    held
+                });
             let _ = tx.send(answer);
         });
         let held = admitted.await.map_err(|_| refused())??;
         travel(self.leg(to, from)).await;
-        Ok(Box::pin(async move { held.await.unwrap_or(End::Broken) }))
+        Ok(Box::pin(async move { held.await.unwrap_or(LifelineEnd::Broken) }))
     }
 
     /// Sends a FIN on each lifeline to `seat`, as its kernel does when the process exits.
@@ -78,7 +84,7 @@ impl Wires {
         for _ in 0..ATTEMPTS {
             if let Leg::After(delay) = self.leg(line.leader, line.holder) {
                 Simulation::sleep(delay).await;
-                let told = line.end.send(End::Fin).is_ok();
+                let told = line.end.send(LifelineEnd::Fin).is_ok();
                 self.with_lines(|lines| lines.ended += u64::from(told));
                 return;
             }
@@ -99,7 +105,7 @@ impl Wires {
     pub fn end_falsely(&self, holder: usize) {
         self.with_lines(|lines| {
             for line in lines.take(|line| line.holder == holder) {
-                lines.false_ends += u64::from(line.end.send(End::Fin).is_ok());
+                lines.false_ends += u64::from(line.end.send(LifelineEnd::Fin).is_ok());
             }
         });
     }
@@ -108,7 +114,7 @@ impl Wires {
     pub fn reset_lifelines(&self) {
         self.with_lines(|lines| {
             for line in lines.take(|_| true) {
-                lines.resets += u64::from(line.end.send(End::Broken).is_ok());
+                lines.resets += u64::from(line.end.send(LifelineEnd::Broken).is_ok());
             }
         });
     }

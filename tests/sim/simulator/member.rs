@@ -6,27 +6,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use vipd_config::{Config, InForce};
+use vipd_config::{ActiveConfig, Config};
 use vipd_datapath::probes;
-use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
-use vipd_model::route::Stamp;
-use vipd_model::{
-    Checkup, EniId, Health, HostNotice, NoSlot, NoticeKind, Observed, Routing, Vip, WallMs, millis,
+use vipd_engine::decide::{
+    Engine, Event, Gate, PortProbePlan, PortProbeView, RelayPlan, RelayView, StepTime, StopScope,
 };
-use vipd_node::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
+use vipd_model::route::Ec2RequestStamp;
+use vipd_model::{
+    EniId, ExhaustedConnectionLimit, Health, HealthSummary, HostNotice, HostNoticeKind, ObservedRoute,
+    RoutingMode, Vip, WallMs, millis,
+};
+use vipd_node::driver::{
+    DROPPED_CALL_LABEL, DriverAdapters, DriverInputs, EVENTS_MAX, EngineDriver, QUERIES_MAX, settings,
+};
 use vipd_node::metrics::Metrics;
 use vipd_node::relay_task;
 use vipd_node::rpc::admin_handler::AdminHandler;
-use vipd_node::rpc::http::Readiness;
-use vipd_node::rpc::status::LocalHost;
-use vipd_node::systemd::Pulse;
-use vipd_raft::Starting;
-use vipd_raft::direct::Port;
+use vipd_node::rpc::http::MemberReadiness;
+use vipd_node::rpc::status::LocalHostInfo;
+use vipd_node::systemd::EventLoopCounter;
+use vipd_raft::StartingConsensus;
+use vipd_raft::direct::SimulatedPeerPort;
 use vipd_raft::store::DurableState as _;
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
-use vipd_runtime::simulated::{Host, HostClock, true_now};
-use vipd_transport::tls::{self, Principal};
+use vipd_runtime::simulated::{SimulatedHost, SimulatedHostClock, true_now};
+use vipd_transport::tls::{self, CallerPrincipal};
 
 use crate::checks::referee::{Life, Referee};
 use crate::simulator::clients::Clients;
@@ -130,14 +135,14 @@ pub struct Seat {
     pub disk: Disk,
     pub interface: SimInterface,
     pub profile: Profile,
-    pub clock: HostClock,
+    pub clock: SimulatedHostClock,
     pub health: Health,
     pub backends: Backends,
     /// Each reload and each restart of HAProxy changes this id.
     haproxy_process: u32,
     pub keys: EditableKeys,
     /// `vip.routing` in this member's configuration file.
-    pub routing: Routing,
+    pub routing: RoutingMode,
     /// Whether the host is up, even if its daemon is not.
     pub has_power: bool,
     pub process: Option<Process>,
@@ -150,16 +155,16 @@ pub struct Seat {
 
 /// The simulation's handle to a running daemon.
 pub struct Process {
-    pub host: Host,
+    pub host: SimulatedHost,
     pub handler: AdminHandler,
     /// When the process started, in true time.
     pub started: Duration,
     metrics: Metrics,
     /// The gauge `vipd_clients_served` at the last scrape.
     scraped_verdict: watch::Receiver<Option<bool>>,
-    health: watch::Sender<Checkup>,
-    config: watch::Sender<InForce>,
-    stop: watch::Sender<Option<Stop>>,
+    health: watch::Sender<HealthSummary>,
+    config: watch::Sender<ActiveConfig>,
+    stop: watch::Sender<Option<StopScope>>,
     events: mpsc::Sender<Event>,
 }
 
@@ -172,14 +177,14 @@ pub fn eni(seat: usize) -> String {
 }
 
 /// The seat to which a route leads.
-pub fn seat_behind(route: &Observed) -> Option<usize> {
-    let Observed::Active(Some(target)) = route else { return None };
+pub fn seat_behind(route: &ObservedRoute) -> Option<usize> {
+    let ObservedRoute::Active(Some(target)) = route else { return None };
     target.as_str().strip_prefix("eni-0")?.parse().ok()
 }
 
 /// Builds the configuration of `seat`, which lists the first `listed` members and `seat` itself. At a first start these
 /// are the founders. After a restart they include the newcomers, as if an operator had updated the file.
-fn config(env: &Environment, listed: usize, seat: usize, profile: Profile, routing: Routing) -> Config {
+fn config(env: &Environment, listed: usize, seat: usize, profile: Profile, routing: RoutingMode) -> Config {
     let (names, setup) = (&env.names, &env.setup);
     let mut text = format!(
         "cluster = \"edge\"\nmember = \"{}\"\ndata_dir = \"/nowhere\"\n[peer]\nlisten = \"{}\"\n\
@@ -235,9 +240,9 @@ impl Seat {
         index: usize,
         seed: u64,
         profile: Profile,
-        clock: HostClock,
+        clock: SimulatedHostClock,
         interface: SimInterface,
-        routing: Routing,
+        routing: RoutingMode,
     ) -> Self {
         Self {
             index,
@@ -266,11 +271,11 @@ impl Seat {
         if self.disk.hangs() {
             return;
         }
-        let host = Host::new(self.clock);
+        let host = SimulatedHost::new(self.clock);
         let listed = if self.lives == 0 { env.founders } else { env.names.len() };
         let config =
             Arc::new(self.keys.apply_to(config(env, listed, self.index, self.profile, self.routing)));
-        let (config_tx, reloads) = watch::channel(InForce::new(Arc::clone(&config)));
+        let (config_tx, reloads) = watch::channel(ActiveConfig::new(Arc::clone(&config)));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
         let (health_tx, health) = watch::channel(self.checkup());
@@ -309,7 +314,8 @@ impl Seat {
         let (verdict, scraped_verdict) = watch::channel(None);
         host.spawn(scrape(handler.clone(), verdict));
         // Requests need an operator's identity, which a member passes on when it delegates them.
-        let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }), None);
+        let handler = handler
+            .on_behalf_of(Some(&CallerPrincipal::Local { role: tls::AccessRole::Operator, uid: 0 }), None);
         self.process = Some(Process {
             host,
             handler,
@@ -377,7 +383,7 @@ impl Seat {
     }
 
     /// Tells the daemon to stop. The daemon hands over first.
-    pub fn stop(&self, what: Stop) {
+    pub fn stop(&self, what: StopScope) {
         if let Some(process) = &self.process {
             process.stop.send_modify(|stop| *stop = (*stop).max(Some(what)));
         }
@@ -418,15 +424,20 @@ impl Seat {
         }
     }
 
-    fn checkup(&self) -> Checkup {
-        Checkup {
+    fn checkup(&self) -> HealthSummary {
+        HealthSummary {
             spread: if self.health == Health::Unhealthy(REJECTS.to_owned()) {
                 SPREAD
             } else {
                 Duration::ZERO
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
-            no_slot: self.interface.is_full().then_some(NoSlot::Anywhere).into_iter().collect(),
+            no_slot: self
+                .interface
+                .is_full()
+                .then_some(ExhaustedConnectionLimit::Anywhere)
+                .into_iter()
+                .collect(),
             proxies_down: if self.interface.has_listener() {
                 self.backends.reading(&self.keys.required_backends)
             } else {
@@ -458,7 +469,7 @@ impl Seat {
     }
 
     /// Gives the running daemon a notice from AWS, which takes effect after `lead_time` if that is known.
-    pub fn give_notice(&self, kind: NoticeKind, lead_time: Option<Duration>) {
+    pub fn give_notice(&self, kind: HostNoticeKind, lead_time: Option<Duration>) {
         let process = self.process.as_ref().expect("a running daemon");
         let time = lead_time.map(|lead_time| WallMs(process.host.wall().0 + millis(lead_time)));
         let event = Event::HostNotices(vec![HostNotice::new(kind, time)]);
@@ -472,7 +483,7 @@ impl Seat {
     }
 
     /// Sets `vip.routing` in the member's file, and reloads the daemon if the value has changed.
-    pub fn reload(&mut self, routing: Routing) {
+    pub fn reload(&mut self, routing: RoutingMode) {
         let has_changed = std::mem::replace(&mut self.routing, routing) != routing;
         if has_changed && let Some(process) = &self.process {
             process.config.send_modify(|in_force| {
@@ -486,7 +497,7 @@ impl Seat {
 
 impl Process {
     fn dropped(&self) -> u64 {
-        self.metrics.fenced_calls(DROPPED)
+        self.metrics.fenced_calls(DROPPED_CALL_LABEL)
     }
 }
 
@@ -495,14 +506,14 @@ struct Daemon {
     index: usize,
     life: u64,
     config: Arc<Config>,
-    reloads: watch::Receiver<InForce>,
-    host: Host,
+    reloads: watch::Receiver<ActiveConfig>,
+    host: SimulatedHost,
     handler: AdminHandler,
     metrics: Metrics,
     group: watch::Sender<Option<vipd_raft::Consensus>>,
-    queries: mpsc::Receiver<vipd_node::rpc::admin_handler::Query>,
-    health: watch::Receiver<Checkup>,
-    stop: watch::Receiver<Option<Stop>>,
+    queries: mpsc::Receiver<vipd_node::rpc::admin_handler::DriverQuery>,
+    health: watch::Receiver<HealthSummary>,
+    stop: watch::Receiver<Option<StopScope>>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
     interface: SimInterface,
     disk: Disk,
@@ -541,12 +552,12 @@ impl Daemon {
         runtime::spawn(delay_events(index, referee.clone(), seen, events_tx));
         runtime::spawn(watch_ipv6(self.interface.clone(), config.vip.addresses.clone(), seen_tx.clone()));
         let dial = env.wires.dialer(index);
-        let starting =
-            Starting::new(&config, store, dial, Arc::clone(&gate), seen_tx.clone()).expect("a ledger");
+        let starting = StartingConsensus::new(&config, store, dial, Arc::clone(&gate), seen_tx.clone())
+            .expect("a ledger");
         let starting = starting.snapshot_every(SNAPSHOT_EVERY);
-        let port = Port::plain(&starting);
-        let port = if env.uses_codec { port.behind(starting.service()) } else { port };
-        env.wires.serve(index, self.host.clone(), port, starting.lifelines());
+        let port = SimulatedPeerPort::without_codec(&starting);
+        let port = if env.uses_codec { port.with_codec(starting.service()) } else { port };
+        env.wires.serve(index, self.host.clone(), port, starting.lifeline_acceptor());
         let Ok(group) = starting.start().await else { return };
         referee.watch_applied(index, group.applied());
         // The handler holds the group, so the group gets a weak reference to it. A strong one would leak both.
@@ -556,7 +567,7 @@ impl Daemon {
             let handler = delegated.upgrade();
             Box::pin(async move {
                 match handler {
-                    Some(handler) => handler.answer(passed).await,
+                    Some(handler) => handler.answer_delegated(passed).await,
                     None => std::future::pending().await,
                 }
             })
@@ -564,10 +575,10 @@ impl Daemon {
         self.group.send_replace(Some(group.clone()));
         let eni: EniId = eni(index).parse().expect("an ENI's id");
         let eni = (!env.setup.is_witness(index)).then_some(eni);
-        let local_host = LocalHost { zone: env.setup.layout.zone_of_seat(index), zone_id: None, eni };
-        let (stamp, _) = watch::channel(Stamp::default());
-        let (readiness, _) = watch::channel(Readiness::default());
-        let now = Now { time: clock::now(), wall: clock::wall() };
+        let local_host = LocalHostInfo { zone: env.setup.layout.zone_of_seat(index), zone_id: None, eni };
+        let (stamp, _) = watch::channel(Ec2RequestStamp::default());
+        let (readiness, _) = watch::channel(MemberReadiness::default());
+        let now = StepTime { time: clock::now(), wall: clock::wall() };
         let engine = Engine::new(settings(&config, group.incarnation(), &local_host), now);
         let cloud = env.ec2.client(index, config.aws.attempt_timeout);
         let (relay_plan, plan) = watch::channel(RelayPlan::default());
@@ -577,44 +588,45 @@ impl Daemon {
             let (me, address, gate) = (config.member.clone(), config.peer_listen, Arc::clone(&gate));
             let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
             // The simulated kernel ignores the secret.
-            let secret = vipd_model::Secret::new([0; 16]);
+            let secret = vipd_model::TunnelSecret::new([0; 16]);
             runtime::spawn(
-                relay_task::Task { me, address, secret, consensus: group, gate, kernel, plan, view }.run(),
+                relay_task::RelayTask { me, address, secret, consensus: group, gate, kernel, plan, view }
+                    .run(),
             );
         }
         let ((probe_plan, planned), (found, probed)) =
-            (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
+            (watch::channel(PortProbePlan::default()), watch::channel(PortProbeView::default()));
         let (referee, wires, firewalls) = (env.referee.clone(), env.wires.clone(), env.firewalls.clone());
         let prober =
             SimProber { seat: index, referee, wires, firewalls, interfaces: env.kernels.interfaces() };
-        runtime::spawn(probes::Task { prober, plan: planned, view: found }.run());
-        let adapters = Adapters {
-            timeline: vipd_node::timeline::Timeline::new(config.member.clone()),
-            config: InForce::new(config),
+        runtime::spawn(probes::PortProbeTask { prober, plan: planned, view: found }.run());
+        let adapters = DriverAdapters {
+            timeline: vipd_node::timeline::EventTimeline::new(config.member.clone()),
+            config: ActiveConfig::new(config),
             local_host,
             consensus: group.clone(),
             gate,
             cloud: Arc::new(cloud),
             addresses: self.interface.clone(),
             metrics: self.metrics,
-            pulse: Pulse::default(),
+            loop_counter: EventLoopCounter::default(),
             credentials: None,
             relay: relay_plan,
             probes: probe_plan,
-            unmanaged: watch::channel(Vec::new()).1,
+            unmanaged_routes: watch::channel(Vec::new()).1,
             blockers: watch::channel(Vec::new()).1,
             haproxy_cfg: watch::channel(None).1,
             counts: watch::channel(None).1,
             stamp,
             events: seen_tx,
         };
-        let driver = Driver::new(adapters, engine, readiness);
-        let inputs = Inputs {
+        let driver = EngineDriver::new(adapters, engine, readiness);
+        let inputs = DriverInputs {
             events,
             queries: self.queries,
             health: self.health,
-            present: self.interface.watch(),
-            interface: watch::channel(true).1,
+            present_addresses: self.interface.watch(),
+            has_interface: watch::channel(true).1,
             relay: relay_view,
             probes: probed,
             config: self.reloads,
@@ -628,7 +640,7 @@ impl Daemon {
                 let _ = relay_task::close_unless_needed(&kernel, &plan).await;
             }
             _ = group.watch() => {}
-            () = group.abandoned() => {}
+            () = group.wait_until_abandoned() => {}
         }
     }
 }

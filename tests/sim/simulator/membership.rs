@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use vipd_api::proto::{MembersRequest, Newcomer, members_request::Change};
-use vipd_engine::decide::{RaftView, Role};
-use vipd_model::Routing;
+use vipd_engine::decide::{RaftRole, RaftView};
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::invariants::healed::{Member, healed};
@@ -58,7 +58,7 @@ impl World {
     fn membership(&self) -> Option<RaftView> {
         let known = self.env.referee.views().into_iter().map(|(_, view)| view);
         let founded = known.filter(|view| !view.nodes.is_empty());
-        founded.max_by_key(|view| (view.role == Role::Leader, view.term, view.membership))
+        founded.max_by_key(|view| (view.role == RaftRole::Leader, view.term, view.membership_version))
     }
 
     /// Returns true if every founder votes with its current data directory. A wiped member has to rejoin first.
@@ -86,7 +86,7 @@ impl World {
                 name: name.clone(),
                 eni: eni(seat.index),
                 applied,
-                leads: role == Role::Leader,
+                leads: role == RaftRole::Leader,
                 is_witness: self.env.setup.is_witness(seat.index),
                 addresses: seat.interface.present(),
                 serves_former_clients: self.may_serve_former_clients(seat.index)
@@ -126,11 +126,12 @@ impl World {
         let views: BTreeMap<usize, RaftView> = self.env.referee.views().into_iter().collect();
         let (directories, group) = (self.env.referee.directories(), self.membership());
         let was_member = |seat: usize, view: &RaftView| {
-            let is_outdated = group.as_ref().is_some_and(|group| view.membership < group.membership);
-            view.removed.is_some() || (view.nodes.contains_key(&directories[&seat]) && is_outdated)
+            let is_outdated =
+                group.as_ref().is_some_and(|group| view.membership_version < group.membership_version);
+            view.removal_index.is_some() || (view.nodes.contains_key(&directories[&seat]) && is_outdated)
         };
         let knows = |seat: usize| match views.get(&seat) {
-            Some(view) if self.routing == Routing::Zonal => was_member(seat, view),
+            Some(view) if self.routing == RoutingMode::Zonal => was_member(seat, view),
             view => view.is_some_and(|view| !view.nodes.is_empty()),
         };
         let strangers =

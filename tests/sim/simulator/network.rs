@@ -18,10 +18,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
-use vipd_raft::direct::{Client, Exchange, Port, Request, Response};
-use vipd_raft::{CallError, Carrier, Dial, Held, Lifelines};
-use vipd_runtime::simulated::{Host, Simulation, true_now};
-use vipd_transport::tls::Principal;
+use vipd_raft::direct::{Request, Response, SimulatedPeerClient, SimulatedPeerPort, SimulatedPeerTransport};
+use vipd_raft::{GrpcChannel, LifelineAcceptor, OpenLifeline, PeerCallError, PeerDialer};
+use vipd_runtime::simulated::{SimulatedHost, Simulation, true_now};
+use vipd_transport::tls::CallerPrincipal;
 
 use crate::checks::referee::Referee;
 use crate::simulator::lifelines::Lines;
@@ -120,9 +120,9 @@ struct Net {
 }
 
 struct Endpoint {
-    host: Host,
-    port: Port,
-    lifelines: Lifelines,
+    host: SimulatedHost,
+    port: SimulatedPeerPort,
+    lifelines: LifelineAcceptor,
 }
 
 /// The network. Cheap to clone.
@@ -131,7 +131,7 @@ pub struct Wires {
     net: Arc<Mutex<Net>>,
     referee: Referee,
     /// The identity in each seat's certificate.
-    principals: Arc<[Principal]>,
+    principals: Arc<[CallerPrincipal]>,
 }
 
 pub(crate) enum Leg {
@@ -153,7 +153,7 @@ const CLUSTER: &str = "edge";
 impl Wires {
     pub fn new(seed: u64, referee: Referee, names: &[String]) -> Self {
         let named =
-            |name: &String| format!("spiffe://{CLUSTER}/member/{name}").parse().map(Principal::Proven);
+            |name: &String| format!("spiffe://{CLUSTER}/member/{name}").parse().map(CallerPrincipal::Proven);
         let principals = names.iter().map(named).collect::<Result<_, _>>().expect("members' names");
         let net = Net {
             endpoints: BTreeMap::new(),
@@ -270,19 +270,25 @@ impl Wires {
     }
 
     /// Delivers further requests for `seat` to `port`, which runs on `host`.
-    pub fn serve(&self, seat: usize, host: Host, port: Port, lifelines: Lifelines) {
+    pub fn serve(
+        &self,
+        seat: usize,
+        host: SimulatedHost,
+        port: SimulatedPeerPort,
+        lifelines: LifelineAcceptor,
+    ) {
         self.lock().powered_off.remove(&seat);
         self.lock().endpoints.insert(seat, Arc::new(Endpoint { host, port, lifelines }));
     }
 
     /// The host that accepts lifelines at `seat`.
-    pub(crate) fn endpoint(&self, seat: usize) -> Option<(Host, Lifelines)> {
+    pub(crate) fn endpoint(&self, seat: usize) -> Option<(SimulatedHost, LifelineAcceptor)> {
         self.lock().endpoints.get(&seat).map(|endpoint| (endpoint.host.clone(), endpoint.lifelines.clone()))
     }
 
-    fn seat_at(&self, wanted: &str) -> Result<usize, CallError> {
+    fn seat_at(&self, wanted: &str) -> Result<usize, PeerCallError> {
         let seat = (0..self.principals.len()).find(|seat| address(*seat) == wanted);
-        seat.ok_or_else(|| CallError::Address(wanted.to_owned()))
+        seat.ok_or_else(|| PeerCallError::InvalidAddress(wanted.to_owned()))
     }
 
     pub(crate) fn with_lines<T>(&self, what: impl FnOnce(&mut Lines) -> T) -> T {
@@ -300,7 +306,7 @@ impl Wires {
     }
 
     /// Returns the dialer through which `seat` calls other members.
-    pub fn dialer(&self, seat: usize) -> Arc<dyn Dial> {
+    pub fn dialer(&self, seat: usize) -> Arc<dyn PeerDialer> {
         Arc::new(Dialer { wires: self.clone(), seat })
     }
 
@@ -373,7 +379,7 @@ impl Wires {
         twice
     }
 
-    pub(crate) fn principal(&self, seat: usize) -> Principal {
+    pub(crate) fn principal(&self, seat: usize) -> CallerPrincipal {
         self.principals[seat].clone()
     }
 
@@ -389,14 +395,14 @@ struct Dialer {
     seat: usize,
 }
 
-impl Dial for Dialer {
-    fn dial(&self, _: &str, _: &str) -> Result<Carrier, CallError> {
+impl PeerDialer for Dialer {
+    fn dial(&self, _: &str, _: &str) -> Result<GrpcChannel, PeerCallError> {
         unreachable!("virtual members call through `client`")
     }
 
-    fn client(&self, _: &str, address: &str) -> Result<Client, CallError> {
+    fn client(&self, _: &str, address: &str) -> Result<SimulatedPeerClient, PeerCallError> {
         let to = self.wires.seat_at(address)?;
-        Ok(Client(Arc::new(Wire { wires: self.wires.clone(), from: self.seat, to })))
+        Ok(SimulatedPeerClient(Arc::new(Wire { wires: self.wires.clone(), from: self.seat, to })))
     }
 
     fn lifeline(
@@ -404,7 +410,7 @@ impl Dial for Dialer {
         _: &str,
         address: &str,
         greeting: Vec<u8>,
-    ) -> BoxFuture<'static, Result<Held, CallError>> {
+    ) -> BoxFuture<'static, Result<OpenLifeline, PeerCallError>> {
         let (wires, from, to) = (self.wires.clone(), self.seat, self.wires.seat_at(address));
         Box::pin(async move { Ok(wires.open_lifeline(from, to?, greeting).await?) })
     }
@@ -419,7 +425,7 @@ struct Wire {
 
 type Reply = oneshot::Sender<Result<Response, Status>>;
 
-impl Exchange for Wire {
+impl SimulatedPeerTransport for Wire {
     fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
         Box::pin(self.carry(Arc::new(request)))
     }

@@ -15,7 +15,7 @@ pub fn clear() {
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            let simulated = vipd_runtime::simulated::Host::current().is_some();
+            let simulated = vipd_runtime::simulated::SimulatedHost::current().is_some();
             if simulated {
                 FIRST.with_borrow_mut(|first| {
                     first.get_or_insert_with(|| info.to_string());

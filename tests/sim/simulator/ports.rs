@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use vipd_model::{CheckIntervals, NameMap, Vip};
-use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::{Bind, File, OwnPorts, Service, Wanted};
-use vipd_net::survey::{Listener, Network};
+use vipd_model::{BackendCheckIntervals, BackendMap, Vip};
+use vipd_net::ports::{ClientsByPort, PortProber};
+use vipd_net::service::{
+    FrontendBind, HaproxyServiceConfig, OwnServicePorts, ServiceEndpoints, WantedServicePorts,
+};
+use vipd_net::survey::{HostNetworkSnapshot, ListeningSocket};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
@@ -162,15 +164,17 @@ impl SimProber {
     }
 }
 
-impl Prober for SimProber {
-    async fn file(&self) -> File {
+impl PortProber for SimProber {
+    async fn file(&self) -> HaproxyServiceConfig {
         let intervals =
-            Arc::new(NameMap::from_iter([APP, API].map(|name| (name, self.firewalls.check_interval()))));
+            Arc::new(BackendMap::from_iter([APP, API].map(|name| (name, self.firewalls.check_interval()))));
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let ports = self.listening_ports().into_iter();
-        File {
-            binds: ports.map(|port| Bind { ip, ports: port..=port, frontend: FRONTEND.to_owned() }).collect(),
-            check_intervals: CheckIntervals {
+        HaproxyServiceConfig {
+            binds: ports
+                .map(|port| FrontendBind { ip, ports: port..=port, frontend: FRONTEND.to_owned() })
+                .collect(),
+            check_intervals: BackendCheckIntervals {
                 failure: Arc::clone(&intervals),
                 failure_of_backups: Arc::clone(&intervals),
                 first_check: intervals,
@@ -186,15 +190,15 @@ impl Prober for SimProber {
         self.interfaces[self.seat].is_full()
     }
 
-    async fn own_ports(&self, wanted: Wanted, binds: &[Bind]) -> OwnPorts {
+    async fn own_ports(&self, wanted: WantedServicePorts, binds: &[FrontendBind]) -> OwnServicePorts {
         let ip = self.firewalls.binding(self.seat).ip(self.seat);
         let bound = ip.unwrap_or(IpAddr::from([0_u8; 4]));
         let listener =
-            |port| Listener { address: SocketAddr::new(bound, port), v6only: false, interface: None };
+            |port| ListeningSocket { address: SocketAddr::new(bound, port), v6only: false, interface: None };
         let listeners = self.listening_ports().into_iter().map(listener).collect();
-        let network = Network { listeners, ..Network::default() };
+        let network = HostNetworkSnapshot { listeners, ..HostNetworkSnapshot::default() };
         let vips = [VIPS[0].parse().expect("a VIP")];
-        let service = Service { vips: &vips, has_elastic_ips: false, binds };
+        let service = ServiceEndpoints { vips: &vips, has_elastic_ips: false, binds };
         service.own_ports(&wanted, host_ip(self.seat), &network)
     }
 
@@ -232,7 +236,7 @@ impl Prober for SimProber {
 
     /// Clients connect continuously to any host that has the address and admits them. Clients close their connections
     /// first, so no socket lingers on a port that a firewall blocks.
-    async fn clients(&self, _: Vec<IpAddr>) -> Option<Clients> {
+    async fn clients(&self, _: Vec<IpAddr>) -> Option<ClientsByPort> {
         let has_clients = !self.interfaces[self.seat].present().is_empty();
         let is_used = |port: &u16| has_clients && self.firewalls.admits_to(self.seat, *port, Source::Clients);
         let newest = SocketAddr::from(([192, 0, 2, 1], true_now().as_millis() as u16));

@@ -8,9 +8,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use vipd_api::proto::{self, TransferLeaderRequest};
-use vipd_engine::decide::Stop;
-use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip, millis};
-use vipd_runtime::simulated::{HostClock, Simulation, true_now};
+use vipd_engine::decide::StopScope;
+use vipd_model::{EniId, Health, ObservedRoute, RouteKey, RoutingMode, Vip, millis};
+use vipd_runtime::simulated::{SimulatedHostClock, Simulation, true_now};
 
 use crate::checks::harm::Comparison;
 use crate::checks::losses::{Losses, Meter};
@@ -203,7 +203,7 @@ pub struct World {
     profile: Profile,
     pub conditions: Conditions,
     /// The routing that operators want.
-    pub routing: Routing,
+    pub routing: RoutingMode,
     pub schedule: Schedule,
     pub faults: BTreeMap<&'static str, u64>,
     pub healing: Option<Duration>,
@@ -255,10 +255,10 @@ impl World {
         let routed = rng.random_range(0..plan.seats);
         let mut first = ec2::routes(&TABLES, setup.vips(), &eni(routed));
         // With zonal routing each Elastic IP is at another member, as after a group's first start.
-        let spread = usize::from(setup.routing == Routing::Zonal && setup.occupied.is_none());
+        let spread = usize::from(setup.routing == RoutingMode::Zonal && setup.occupied.is_none());
         let associated = |number: usize| {
             let seat = (setup.occupied.map_or(routed, |seat| seat + 1) + number * spread) % plan.seats;
-            (elastic_ips::route(number), Observed::Active(Some(eni(seat).parse().expect("an ENI's id"))))
+            (elastic_ips::route(number), ObservedRoute::Active(Some(eni(seat).parse().expect("an ENI's id"))))
         };
         first.extend((0..setup.elastic_ips).map(associated));
         // Squaring the share favours short lags, which provoke more races.
@@ -293,7 +293,7 @@ impl World {
                     drawn => drawn,
                 };
                 let slew_ppm = if plan.clocks == Clocks::Slewed { fast_ppm.signum() * SLEW_PPM } else { 0 };
-                let clock = HostClock { base, fast_ppm, slew_ppm };
+                let clock = SimulatedHostClock { base, fast_ppm, slew_ppm };
                 let interface = SimInterface::new(index, referee.clone(), clients.clone(), setup.lifetime());
                 Seat::new(index, rng.random(), profile, clock, interface, setup.routing)
             })
@@ -321,7 +321,7 @@ impl World {
         let off = seats.iter().filter(|s| s.clock.fast_ppm != 0).count();
         let faults = BTreeMap::from([
             ("clock of another rate", off as u64),
-            ("zonal routing", u64::from(setup.routing == Routing::Zonal)),
+            ("zonal routing", u64::from(setup.routing == RoutingMode::Zonal)),
             ("Elastic IPs", u64::from(setup.elastic_ips > 0)),
             ("Elastic IPs alone", u64::from(setup.vips == 0)),
             ("foreign Elastic IP", u64::from(setup.occupied.is_some())),
@@ -401,7 +401,7 @@ impl World {
         };
         let hosts: Vec<Host> = self.seats.iter().map(host).collect();
         let vips: Vec<Vip> = setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
-        let target = |(route, seen): (RouteKey, Observed)| {
+        let target = |(route, seen): (RouteKey, ObservedRoute)| {
             let table = TABLES.iter().position(|table| *table == route.id())?;
             Some(((table, route.vip()?), seat_behind(&seen)?))
         };
@@ -545,7 +545,7 @@ impl World {
             Act::FindEc2 { seat } => env.ec2.set_reach(seat, Reach::Yes),
             Act::Sick { seat } => {
                 // Only with zonal routing does a kernel tell a killed HAProxy from one that hangs.
-                let is_killed = self.routing == Routing::Zonal && self.rng.random();
+                let is_killed = self.routing == RoutingMode::Zonal && self.rng.random();
                 let why = if is_killed { KILLED } else { "no answer" };
                 self.seats[seat].set_health(Health::Unhealthy(why.to_owned()));
             }
@@ -560,8 +560,8 @@ impl World {
             Act::Well { seat } => self.seats[seat].set_health(Health::Healthy),
             Act::Transfer { via, to } => self.transfer(via, to),
             Act::Order { via, what } => self.order(via, what),
-            Act::Terminate { seat } => self.seats[seat].stop(Stop::Daemon),
-            Act::Restart { seat } => self.seats[seat].stop(Stop::Restart),
+            Act::Terminate { seat } => self.seats[seat].stop(StopScope::Daemon),
+            Act::Restart { seat } => self.seats[seat].stop(StopScope::Restart),
             Act::RouteByHand { table, seat } => {
                 let (route, target) =
                     (self.route(table, seat), eni(seat).parse::<EniId>().expect("an ENI's id"));
@@ -618,7 +618,7 @@ impl World {
                 self.owner().is_some_and(|owner| owner != *seat)
             }
             Act::RouteByHand { table, seat } => {
-                let target = Observed::Active(Some(eni(*seat).parse().expect("an ENI's id")));
+                let target = ObservedRoute::Active(Some(eni(*seat).parse().expect("an ENI's id")));
                 self.env.ec2.routes().get(&self.route(*table, *seat)) != Some(&target)
             }
             Act::DeleteAddress { seat } => !self.seats[*seat].interface.present().is_empty(),
@@ -639,7 +639,7 @@ impl World {
 
     /// Picks the member that a fault will hit: the owner, or with zonal routing any member to which a route leads.
     pub fn victim(&mut self, owner: usize) -> usize {
-        if self.routing == Routing::Single {
+        if self.routing == RoutingMode::Single {
             return owner;
         }
         let servers: Vec<usize> = self.env.ec2.routes().values().filter_map(seat_behind).collect();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::Observed;
+use vipd_model::ObservedRoute;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -91,7 +91,7 @@ impl World {
             let routes = self.env.ec2.routes();
             let left = routes
                 .iter()
-                .find(|(_, seen)| !matches!(seen, Observed::Active(Some(to)) if to.as_str() == target));
+                .find(|(_, seen)| !matches!(seen, ObservedRoute::Active(Some(to)) if to.as_str() == target));
             if let Some((route, seen)) = left {
                 return Err((ALONE, format!("{route:?} leads to {seen:?}, {down:?} after vipd had ended")));
             }
@@ -113,7 +113,7 @@ impl World {
         self.seats[owner].crash(&self.env, Unsaved::Lost);
         let target = eni(third);
         let leads_there =
-            |seen: &Observed| matches!(seen, Observed::Active(Some(to)) if to.as_str() == target);
+            |seen: &ObservedRoute| matches!(seen, ObservedRoute::Active(Some(to)) if to.as_str() == target);
         // Allow two elections, because the member without HAProxy has to hand over if it wins the first.
         let failover = self.failover_bound(2);
         while !self.env.ec2.routes().values().all(leads_there) {

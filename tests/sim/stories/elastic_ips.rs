@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -29,7 +29,7 @@ pub fn plan(story: Storyline) -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     (conditions.setup.vips, conditions.setup.elastic_ips) = (0, ELASTIC_IPS.len());
     if matches!(story, Storyline::ForeignIp | Storyline::MovedByHand) {
-        conditions.setup.routing = Routing::Zonal;
+        conditions.setup.routing = RoutingMode::Zonal;
     }
     Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() }
 }
@@ -98,7 +98,7 @@ impl World {
         self.run_until(true_now() + FAILBACK_IS_DONE).await;
         assert!(self.routed_to().is_some(), "one member serves all Elastic IPs");
         let before = self.env.ec2.changes();
-        self.act(Act::Routing(Routing::Zonal));
+        self.act(Act::Routing(RoutingMode::Zonal));
         self.run_until(true_now() + FAILBACK_IS_DONE).await;
         let moves = self.env.ec2.changes() - before;
         let are_spread = (0..self.seats.len()).all(|seat| self.has_route_to(seat));

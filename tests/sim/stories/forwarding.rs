@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::{Health, Routing};
+use vipd_model::{Health, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -57,7 +57,7 @@ impl World {
     /// may break at that moment too.
     pub async fn forwards_after(&mut self, fault: Fault) -> Result<(), BrokenProperty> {
         self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
-        if self.routing == Routing::Zonal {
+        if self.routing == RoutingMode::Zonal {
             self.rests_at_home().await?;
         }
         self.until_packets_follow().await;

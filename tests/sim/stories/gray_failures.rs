@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::judge::{AT_REST, SERVED, SERVED_WITHIN};
@@ -134,7 +134,7 @@ fn failback(trouble: Gray) -> Plan {
 }
 
 fn zonal(plan: Plan) -> Plan {
-    with(plan, |c| c.setup.routing = Routing::Zonal)
+    with(plan, |c| c.setup.routing = RoutingMode::Zonal)
 }
 
 /// The vipd on that host keeps exiting, because it cannot save anything.
@@ -503,8 +503,8 @@ impl World {
     /// Whether a transfer to `target` is complete. With zonal routing it moves only the permit.
     fn has_taken_over(&self, target: usize) -> bool {
         match self.routing {
-            Routing::Single => self.routed_to() == Some(target),
-            Routing::Zonal => self.permit_holder() == Some(target),
+            RoutingMode::Single => self.routed_to() == Some(target),
+            RoutingMode::Zonal => self.permit_holder() == Some(target),
         }
     }
 
@@ -514,11 +514,11 @@ impl World {
         let (first, lag) = (self.until_settled().await?, ms(12_000));
         let second = (first + 1) % self.seats.len();
         let [away, back] = match self.routing {
-            Routing::Single => {
+            RoutingMode::Single => {
                 [(first, second), (second, first)].map(|(via, to)| Act::Transfer { via, to: Some(to) })
             }
             // A transfer would move no zone's table.
-            Routing::Zonal => [OrderKind::Drain(first), OrderKind::Undrain(first)]
+            RoutingMode::Zonal => [OrderKind::Drain(first), OrderKind::Undrain(first)]
                 .map(|what| Act::Order { via: first, what }),
         };
         self.run_until(true_now() + lag).await;
@@ -526,7 +526,7 @@ impl World {
         let shown_at = true_now() + lag;
         self.act(away);
         self.run_until(true_now() + ms(2_500)).await;
-        let has_arrived = self.routing == Routing::Zonal || self.has_taken_over(second);
+        let has_arrived = self.routing == RoutingMode::Zonal || self.has_taken_over(second);
         if self.has_route_to(first) || !has_arrived {
             return Err((ORDERED_MOVE, format!("the first move has left {:?}", self.env.ec2.routes())));
         }
@@ -585,8 +585,8 @@ impl World {
         }
         let routes = self.env.ec2.routes();
         let have_stayed = match self.routing {
-            Routing::Single => self.moved_at() == moved_at,
-            Routing::Zonal => {
+            RoutingMode::Single => self.moved_at() == moved_at,
+            RoutingMode::Zonal => {
                 let left = leaving.iter().filter(|(route, seen)| routes[*route] != **seen).count();
                 self.env.ec2.changes() - changes == left as u64
             }
@@ -607,7 +607,7 @@ impl World {
         self.act(Act::Start { seat: owner });
         // Without a majority no route moves, so with zonal routing the other zones stay unserved.
         let mut own_routes = self.env.ec2.routes();
-        own_routes.retain(|_, seen| self.routing == Routing::Single || seat_behind(seen) == Some(owner));
+        own_routes.retain(|_, seen| self.routing == RoutingMode::Single || seat_behind(seen) == Some(owner));
         assert!(!own_routes.is_empty(), "the owner has clients");
         let end = true_now() + SERVED_WITHIN;
         while !self.are_answered(&own_routes) {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use vipd_api::proto;
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::{Observed, RouteKey, RouteMap, Routing, millis};
+use vipd_model::{ObservedRoute, ObservedRouteMap, RouteKey, RoutingMode, millis};
 use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::checks::BrokenProperty;
@@ -518,7 +518,7 @@ impl World {
 
     /// Whether an Elastic IP has moved since `before` to a member that may keep it, which needs zonal routing without
     /// failback.
-    fn has_server_for_moved_address(&self, before: &RouteMap) -> bool {
+    fn has_server_for_moved_address(&self, before: &ObservedRouteMap) -> bool {
         let routes = self.env.ec2.routes();
         let moved =
             routes.iter().filter(|(route, seen)| route.is_elastic() && before.get(*route) != Some(*seen));
@@ -527,7 +527,7 @@ impl World {
                 && self.env.setup.occupied != Some(seat)
         };
         let mut targets = moved.filter_map(|(_, seen)| seat_behind(seen));
-        self.routing == Routing::Zonal
+        self.routing == RoutingMode::Zonal
             && self.env.setup.preferred.is_none()
             && targets.any(|seat| is_fit(seat) && self.has_haproxy(&self.seats[seat]))
     }
@@ -561,7 +561,7 @@ impl World {
             Death::CutOff => self.isolate_owner(Cut::Both),
         }
         let target = eni(owner);
-        let count_here = |routes: &RouteMap, is_elastic: bool| {
+        let count_here = |routes: &ObservedRouteMap, is_elastic: bool| {
             routes
                 .iter()
                 .filter(|(route, seen)| route.is_elastic() == is_elastic && points_at(seen, &target))
@@ -601,7 +601,7 @@ impl World {
     async fn time_until_routes(
         &mut self,
         from: Duration,
-        wanted: impl Fn(&RouteMap) -> bool,
+        wanted: impl Fn(&ObservedRouteMap) -> bool,
     ) -> Result<Duration, String> {
         while true_now() < from + Duration::from_secs(20) {
             self.run_until(true_now() + CHECK_INTERVAL).await;
@@ -629,7 +629,7 @@ impl World {
         let died = true_now();
         self.seats[owner].kill(&self.env, Unsaved::Kept);
         let target = eni(third);
-        let at_third = |routes: &RouteMap| routes.values().all(|seen| points_at(seen, &target));
+        let at_third = |routes: &ObservedRouteMap| routes.values().all(|seen| points_at(seen, &target));
         let took = self.time_until_routes(died, at_third).await.map_err(|e| (broken, e))?;
         // Allow a second election, in case the drained member wins the first.
         let bound = self.failover_bound(2) * 2;
@@ -754,6 +754,6 @@ impl World {
     }
 }
 
-fn points_at(seen: &Observed, eni: &str) -> bool {
-    matches!(seen, Observed::Active(Some(target)) if target.as_str() == eni)
+fn points_at(seen: &ObservedRoute, eni: &str) -> bool {
+    matches!(seen, ObservedRoute::Active(Some(target)) if target.as_str() == eni)
 }

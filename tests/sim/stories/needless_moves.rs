@@ -6,9 +6,9 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
-use vipd_engine::decide::Stop;
+use vipd_engine::decide::StopScope;
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::{Health, RouteKey, Routing};
+use vipd_model::{Health, RouteKey, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -130,15 +130,15 @@ impl Story {
     const PAUSES: [Self; 2] = [Self::HostPauses, Self::HostsPauseInTurn];
 
     fn plans(self) -> impl Iterator<Item = Plan> {
-        let routings: &[Routing] = match self {
+        let routings: &[RoutingMode] = match self {
             Self::OwnersLinksAreLossy
             | Self::HaproxyDiesBehindCut
             | Self::DaemonDiesBehindCut
             | Self::HaproxyRecoversAtOnce
             | Self::HostShutsDownBesideOwnerWithoutEc2
             | Self::DaemonKeepsCrashing
-            | Self::OnlyTheUnhealthyCalls => &[Routing::Zonal],
-            _ => &[Routing::Single, Routing::Zonal],
+            | Self::OnlyTheUnhealthyCalls => &[RoutingMode::Zonal],
+            _ => &[RoutingMode::Single, RoutingMode::Zonal],
         };
         let sizes: &[usize] = if Self::PAUSES.contains(&self) { &[3, 5] } else { &[3] };
         sizes
@@ -213,11 +213,11 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-pub fn plan(story: Story, routing: Routing) -> Plan {
+pub fn plan(story: Story, routing: RoutingMode) -> Plan {
     plan_for(story, routing, 3)
 }
 
-fn plan_for(story: Story, routing: Routing, seats: usize) -> Plan {
+fn plan_for(story: Story, routing: RoutingMode, seats: usize) -> Plan {
     let mut conditions = Conditions::none(seats);
     (conditions.setup.routing, conditions.setup.elastic_ips) = (routing, ELASTIC_IPS.len());
     if story == Story::HaproxysRestart {
@@ -345,10 +345,10 @@ impl World {
             }
             Story::RoutingChanges => {
                 for _ in 0..2 {
-                    self.act(Act::Routing(if self.routing == Routing::Zonal {
-                        Routing::Single
+                    self.act(Act::Routing(if self.routing == RoutingMode::Zonal {
+                        RoutingMode::Single
                     } else {
-                        Routing::Zonal
+                        RoutingMode::Zonal
                     }));
                     self.wait(15).await;
                 }
@@ -654,12 +654,12 @@ impl World {
             self.wait(1).await;
         }
         // A table may return to its zone afterwards.
-        Ok((4 + u32::from(self.routing == Routing::Zonal), 0))
+        Ok((4 + u32::from(self.routing == RoutingMode::Zonal), 0))
     }
 
     /// The host loses its power as soon as its vipd has exited.
     async fn host_shuts_down(&mut self, seat: usize) -> Result<Budget, BrokenProperty> {
-        self.seats[seat].stop(Stop::Host);
+        self.seats[seat].stop(StopScope::Host);
         let end = true_now() + secs(45);
         while self.seats[seat].process.is_some() && true_now() < end {
             self.run_until(true_now() + Duration::from_millis(10)).await;
@@ -751,7 +751,9 @@ impl World {
     async fn is_led_by_elastic_ips(&mut self) -> Result<(), BrokenProperty> {
         self.wait(23).await;
         match (self.permit_holder(), self.routed_to()) {
-            (owner, server) if self.routing == Routing::Single && (server.is_none() || owner != server) => {
+            (owner, server)
+                if self.routing == RoutingMode::Single && (server.is_none() || owner != server) =>
+            {
                 Err((RETURNS, format!("{owner:?} owns the VIP: {:?}", self.env.ec2.routes())))
             }
             _ => Ok(()),
@@ -811,7 +813,7 @@ fn one_slow_or_lossy_link_moves_nothing() {
 #[test]
 #[ignore = "release: a rate needs many seeds"]
 fn lossy_owner_links_rarely_move_other_tables() {
-    let tally = assert_all_seeds_hold(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
+    let tally = assert_all_seeds_hold(30, &plan(Story::OwnersLinksAreLossy, RoutingMode::Zonal));
     assert!(Story::OwnersLinksAreLossy.took_effect(&tally), "{tally}");
     let taken = tally.faults.get(LEFT_SOUND_MEMBER).copied().unwrap_or_default();
     assert!(taken * 10 <= tally.seeds, "in {taken} of {} runs", tally.seeds);

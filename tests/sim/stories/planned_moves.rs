@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::simulator::chaos::{Act, OrderKind, none};
@@ -57,7 +57,7 @@ impl World {
     /// dies.
     pub async fn moves(&mut self) -> Result<(), (&'static str, String)> {
         self.run_until(true_now() + TWO_REPORT_INTERVALS).await;
-        if self.routing == Routing::Zonal {
+        if self.routing == RoutingMode::Zonal {
             self.rests_at_home().await?;
         }
         self.env.clients.take_stats();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 
 use crate::env_number;
 use crate::simulator::chaos::{self, none};
@@ -15,8 +15,11 @@ use crate::stories::forwarding::{self, Fault};
 use crate::stories::{Storyline, gray_failures, planned_moves};
 
 /// The routing and the number of Elastic IPs.
-const MODES: [(Routing, usize); 3] =
-    [(Routing::Zonal, 0), (Routing::Single, ELASTIC_IPS.len()), (Routing::Zonal, ELASTIC_IPS.len())];
+const MODES: [(RoutingMode, usize); 3] = [
+    (RoutingMode::Zonal, 0),
+    (RoutingMode::Single, ELASTIC_IPS.len()),
+    (RoutingMode::Zonal, ELASTIC_IPS.len()),
+];
 
 /// The default of `relay.limit_s`.
 const RELAY_LIMIT: Duration = Duration::from_mins(10);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -23,7 +23,7 @@ const BREAK: Duration = Duration::from_millis(1_900);
 /// The time for the read and the call of a move.
 const MOVE_TAKES: Duration = Duration::from_millis(300);
 
-pub fn plan(story: Storyline, routing: Routing) -> Plan {
+pub fn plan(story: Storyline, routing: RoutingMode) -> Plan {
     let mut plan = elastic_ips::plan(story);
     plan.conditions.iter_mut().for_each(|conditions| conditions.setup.routing = routing);
     plan
@@ -78,7 +78,7 @@ impl World {
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_flapping_link_loses_its_elastic_ip() {
-    for routing in [Routing::Single, Routing::Zonal] {
+    for routing in [RoutingMode::Single, RoutingMode::Zonal] {
         let plan = plan(Storyline::LinkFlaps, routing);
         assert_holds(16, &plan);
     }
@@ -87,7 +87,7 @@ fn a_flapping_link_loses_its_elastic_ip() {
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn repeated_short_pauses_move_no_elastic_ip() {
-    for routing in [Routing::Single, Routing::Zonal] {
+    for routing in [RoutingMode::Single, RoutingMode::Zonal] {
         let plan = plan(Storyline::HostKeepsPausing, routing);
         assert_holds_with_effect(16, &plan, |tally| tally.has_happened("message held by a paused host"));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use vipd_engine::decide::timing::SILENCE_GRACE;
-use vipd_model::Routing;
+use vipd_model::RoutingMode;
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -156,7 +156,7 @@ impl World {
 fn plan(story: Storyline, vips: usize, elastic_ips: usize) -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     (conditions.setup.vips, conditions.setup.elastic_ips) = (vips, elastic_ips);
-    conditions.setup.routing = Routing::Zonal;
+    conditions.setup.routing = RoutingMode::Zonal;
     let plan = Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() };
     match story {
         // The story starts vipd itself, so an automatic restart should rarely come first.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
-use vipd_model::{Health, Routing};
+use vipd_model::{Health, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
 use crate::checks::BrokenProperty;
@@ -57,7 +57,7 @@ pub enum Story {
 
 pub fn plan(story: Story) -> Plan {
     let mut conditions = Conditions::none(TABLES.len());
-    conditions.setup.routing = Routing::Zonal;
+    conditions.setup.routing = RoutingMode::Zonal;
     let is_planned = matches!(story, Story::Maintenance | Story::RoutingChanges);
     Plan {
         faults: none,
@@ -192,7 +192,7 @@ impl World {
     }
 
     async fn routing_changes(&mut self) -> Result<(), BrokenProperty> {
-        for routing in [Routing::Single, Routing::Zonal] {
+        for routing in [RoutingMode::Single, RoutingMode::Zonal] {
             self.act(Act::Routing(routing));
             self.until_home().await?;
             self.wait_random_time().await;

@@ -45,7 +45,7 @@ impl Machine {
     /// Makes the cluster consist of the hosts in `dir`, in service and with their bundles' keys. az-a is the owner.
     fn set_cluster(&self, dir: &str) {
         let member = |name: &str| {
-            let bundle = Bundle::read(self.read(&format!("{dir}/{name}.bundle")).as_bytes()).unwrap();
+            let bundle = InstallBundle::read(self.read(&format!("{dir}/{name}.bundle")).as_bytes()).unwrap();
             let certificate = describe(bundle.cert.unwrap().as_bytes()).unwrap().remove(0);
             let host = bundle.blueprint.host(&bundle.member).unwrap();
             let member = vipd_api::proto::Member {

@@ -161,7 +161,8 @@ async fn aws_is_extended_first_and_pruned_last() {
     machine.plan("80, ", "").await;
     machine.shell("sh edge/aws.sh");
     assert_eq!(machine.aws_steps(), ["aws.sh --prune"]);
-    let bundle = vipd_config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
+    let bundle =
+        vipd_config::bundle::InstallBundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
     assert_eq!(bundle.blueprint.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
 

@@ -5,7 +5,7 @@ use vipd_transport::tls::{describe, describe_lists, revoked};
 use super::changes::{AZ_C, AZ_D};
 use super::*;
 
-fn revokes(list: &str, bundle: &Bundle) -> bool {
+fn revokes(list: &str, bundle: &InstallBundle) -> bool {
     let serial = &describe(bundle.cert.as_ref().unwrap().as_bytes()).unwrap()[0].serial_bytes;
     revoked(list.as_bytes()).unwrap().iter().any(|one| one.serial == *serial)
 }
@@ -16,7 +16,7 @@ fn number(list: &str) -> u64 {
 
 impl Machine {
     /// Returns true if the list in the bundle of `carrier` revokes the certificate in `bundle`.
-    fn revokes(&self, carrier: &str, bundle: &Bundle) -> bool {
+    fn revokes(&self, carrier: &str, bundle: &InstallBundle) -> bool {
         revokes(&self.bundle(carrier).crl, bundle)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd_config::{OnQuorumLoss, SourceDestCheck};
+use vipd_config::{QuorumLossPolicy, SourceDestCheck};
 
 use super::*;
 
@@ -55,7 +55,7 @@ fn omitted_keys_have_their_defaults() {
     // Unless the file sets `fall`, one refused connection proves to the HTTP check that the service is dead.
     assert!(!health.is_fall_given);
     assert!(parse(least_and("[health]\nfall = 2")).unwrap().health.is_fall_given);
-    assert_eq!(config.policy.on_quorum_loss, OnQuorumLoss::Hold);
+    assert_eq!(config.policy.on_quorum_loss, QuorumLossPolicy::Hold);
     assert_eq!((config.policy.failback, config.policy.min_hold), (false, Duration::from_secs(10)));
     assert_eq!(config.relay_limit, Duration::from_mins(10));
     assert_eq!(config.metrics_listen, None);

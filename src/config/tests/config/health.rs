@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd_config::{ExternalCheck, HealthConfig, MAX_CHECKS};
+use vipd_config::{ExternalCheckConfig, HealthConfig, MAX_CHECKS};
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn haproxy_serving_is_on_by_default() {
 fn an_external_check_has_its_own_timings() {
     let slow = "interval_ms = 60000\ntimeout_ms = 120000\nfall = 3\nrise = 1\nuser = \"nagios\"";
     let checks = health(&format!("[health.checks.chk_Disk-1]\n{slow}\n[health.checks.plain]")).checks;
-    let check = |name: &str, user: &str, interval, timeout, fall, rise| ExternalCheck {
+    let check = |name: &str, user: &str, interval, timeout, fall, rise| ExternalCheckConfig {
         name: name.to_owned(),
         user: user.to_owned(),
         interval: Duration::from_secs(interval),

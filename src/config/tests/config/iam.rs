@@ -4,12 +4,12 @@ use std::path::Path;
 
 use serde_json::Value;
 use vipd_config::Config;
-use vipd_config::iam::{Policies, Whereabouts};
+use vipd_config::iam::{ArnComponents, IamPolicySet};
 
 const ROLE: &str = "assume_role_arn = \"arn:aws:iam::210987654321:role/routes\"";
 
 /// Returns the policies for a configuration whose `[aws]` table has the lines `aws`.
-fn policies(aws: &str, at: &Whereabouts) -> Policies {
+fn policies(aws: &str, at: &ArnComponents) -> IamPolicySet {
     let text = format!(
         "cluster = \"edge\"\nmember = \"az-a\"\n[peer]\nlisten = \"10.0.1.10:7400\"\n[[members]]\nname = \"az-a\"\n\
          peer = \"10.0.1.10:7400\"\n[vip]\naddresses = [\"192.168.77.10/32\"]\n[tls]\ninsecure = true\n[aws]\n{aws}\n"
@@ -17,8 +17,8 @@ fn policies(aws: &str, at: &Whereabouts) -> Policies {
     Config::parse(text.as_bytes(), "vipd.toml", None).unwrap().iam_policies(at)
 }
 
-fn known_whereabouts() -> Whereabouts {
-    Whereabouts {
+fn known_whereabouts() -> ArnComponents {
+    ArnComponents {
         region: Some("eu-west-1".to_owned()),
         account: Some("123456789012".to_owned()),
         host_account: Some("123456789012".to_owned()),
@@ -35,7 +35,7 @@ fn read_file(name: &str) -> String {
 fn policies_match_the_expected_files() {
     let tables = "route_tables = [\"rtb-0a\", \"rtb-0b\"]";
     let tag = "route_table_tag = \"vipd:cluster=edge\"";
-    let nowhere = Whereabouts::default;
+    let nowhere = ArnComponents::default;
     for (name, aws, at) in [
         ("tables", tables.to_owned(), known_whereabouts()),
         ("tag", tag.to_owned(), known_whereabouts()),
@@ -64,7 +64,7 @@ fn policies_match_the_expected_files() {
 #[test]
 fn the_partition_follows_the_region() {
     let of = |region: &str| {
-        let at = Whereabouts { region: Some(region.to_owned()), ..known_whereabouts() };
+        let at = ArnComponents { region: Some(region.to_owned()), ..known_whereabouts() };
         serde_json::to_string(&policies("route_tables = [\"rtb-0a\"]", &at)).unwrap()
     };
     assert!(of("cn-north-1").contains("arn:aws-cn:ec2:cn-north-1:"));
@@ -79,7 +79,7 @@ fn the_shipped_policy_matches_the_example() {
     let (before, _) = text.split_once("[tls]").unwrap();
     let text = format!("{before}[tls]\ninsecure = true\n");
     let config = Config::parse(text.as_bytes(), "az-a.toml", None).unwrap();
-    let at = Whereabouts { enis: vec![], ..known_whereabouts() };
+    let at = ArnComponents { enis: vec![], ..known_whereabouts() };
     let text = serde_json::to_string_pretty(&config.iam_policies(&at).instance).unwrap();
     assert_eq!(format!("{text}\n"), read_file("../../cluster/deploy/iam/policy.json"));
 }
@@ -88,7 +88,7 @@ fn the_shipped_policy_matches_the_example() {
 #[test]
 fn every_region_maps_to_a_partition() {
     let partition = |aws: &str, region: Option<&str>| {
-        let at = Whereabouts { region: region.map(str::to_owned), ..Whereabouts::default() };
+        let at = ArnComponents { region: region.map(str::to_owned), ..ArnComponents::default() };
         let policies = policies(aws, &at);
         let text = serde_json::to_string(policies.routes.as_ref().unwrap_or(&policies.instance)).unwrap();
         text.split("arn:").nth(1).and_then(|arn| arn.split(':').next()).unwrap().to_owned()

@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vipd_config::{InForce, OnQuorumLoss};
+use vipd_config::{ActiveConfig, QuorumLossPolicy};
 
 use super::*;
 
-fn in_force(text: &str) -> InForce {
-    InForce::new(Arc::new(parse(text).unwrap_or_else(|e| panic!("{}", shown(&e)))))
+fn in_force(text: &str) -> ActiveConfig {
+    ActiveConfig::new(Arc::new(parse(text).unwrap_or_else(|e| panic!("{}", shown(&e)))))
 }
 
-fn reloaded(change: impl FnOnce(String) -> String) -> InForce {
+fn reloaded(change: impl FnOnce(String) -> String) -> ActiveConfig {
     let before = CONTRACT.replace("insecure = false", "insecure = true");
     let after = change(before.clone());
     reloaded_from(&before, &after)
 }
 
-fn reloaded_from(before: &str, after: &str) -> InForce {
+fn reloaded_from(before: &str, after: &str) -> ActiveConfig {
     assert_ne!(before, after, "nothing was changed");
     in_force(before).reload(parse(after).unwrap_or_else(|e| panic!("{}", shown(&e))))
 }
@@ -41,7 +41,10 @@ fn reloadable_keys_need_no_restart() {
     assert_eq!(c.aws.route_tables[1].as_str(), "rtb-0c");
     assert_eq!(c.aws.route_table_tag.as_ref().map(|t| t.1.as_str()), Some("core"));
     assert_eq!((c.aws.create_missing, c.aws.reconcile.as_secs(), c.aws.warm_connections), (true, 20, 4));
-    assert_eq!((c.health.fall, c.policy.on_quorum_loss, c.policy.failback), (5, OnQuorumLoss::Release, true));
+    assert_eq!(
+        (c.health.fall, c.policy.on_quorum_loss, c.policy.failback),
+        (5, QuorumLossPolicy::Release, true)
+    );
     assert_eq!((c.members[0].zone.as_deref(), c.log.as_deref()), (Some("eu-west-1b"), Some("debug")));
 }
 

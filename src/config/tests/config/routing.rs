@@ -1,8 +1,8 @@
 //! Zonal routing and Elastic IPs: the valid settings, and the IAM policy that they need.
 
 use serde_json::{Value, json};
-use vipd_config::iam::Whereabouts;
-use vipd_config::{Config, InForce, Routing};
+use vipd_config::iam::ArnComponents;
+use vipd_config::{ActiveConfig, Config, RoutingMode};
 
 const OVERLAY: &str = "addresses = [\"192.168.77.10/32\"]";
 const TABLES: &str = "[aws]\nroute_tables = [\"rtb-0a\"]";
@@ -46,15 +46,15 @@ fn each_mistake_is_named() {
 
 #[test]
 fn routing_reloads_but_elastic_ips_do_not() {
-    let before = InForce::new(parse(&format!("{OVERLAY}\n{TABLES}")).unwrap().into());
+    let before = ActiveConfig::new(parse(&format!("{OVERLAY}\n{TABLES}")).unwrap().into());
     let after =
         before.reload(parse(&format!("{OVERLAY}\n{ELASTIC}\nrouting = \"zonal\"\n{TABLES}")).unwrap());
-    assert_eq!((after.config.vip.routing, after.restart), (Routing::Zonal, vec!["vip.elastic_ips"]));
+    assert_eq!((after.config.vip.routing, after.restart), (RoutingMode::Zonal, vec!["vip.elastic_ips"]));
 }
 
 #[test]
 fn elastic_ips_alone_need_no_route_changes() {
-    let at = Whereabouts {
+    let at = ArnComponents {
         region: Some("eu-west-1".to_owned()),
         account: Some("123456789012".to_owned()),
         host_account: Some("123456789012".to_owned()),

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use vipd_config::Reason;
+use vipd_config::ConfigMistakeReason;
 
 use super::*;
 
@@ -174,7 +174,10 @@ fn all_mistakes_are_reported_in_file_order() {
         refused(&text, (1, 11), &["\"Edge\" is not a name", "host bits", "route table's id", "2 x 60 ms"]);
     let lines: Vec<usize> = error.mistakes().iter().map(|m| m.position().0).collect();
     assert_eq!(lines, [1, 9, 11, 15]);
-    assert_matches!(error.mistakes()[3].reason(), Reason::HeartbeatElection { heartbeat: 60, min: 100 });
+    assert_matches!(
+        error.mistakes()[3].reason(),
+        ConfigMistakeReason::HeartbeatElection { heartbeat: 60, min: 100 }
+    );
 }
 
 /// Parsing returns a `Config` or a printable error for any input. The inputs are random bytes, and valid files in which

@@ -1,19 +1,19 @@
 //! The rules for vipd's own messages ([`message`]). They apply directions, answer probes, and record the answers to
 //! this host's probes.
 
-use super::super::Family;
-use super::super::device::Mac;
-use super::super::leg::Leg;
-use super::super::message::{self, Finding};
+use super::super::IpFamily;
+use super::super::device::MacAddress;
+use super::super::leg::TunnelLeg;
+use super::super::message::{self, RelayProbeFlag};
 use super::super::sets::{ENTERED, HEARD, SEARCHING, STALLED, turn_off, turn_on};
-use super::{Table, chain};
+use super::{NftTableGenerator, chain};
 
 /// The positions of the secrets in a message. The offsets are in bits from the start of the UDP or TCP header.
 const SECRET_IN_DIRECTIONS: &str = "@th,64,128";
 const SECRET_OF_RECEIVER: &str = "@th,160,128";
 const SECRET_OF_PROBER: &str = "@th,288,128";
 
-impl Table<'_> {
+impl NftTableGenerator<'_> {
     pub(super) fn messages(&self) -> String {
         let message = format!("{}goto directions\ndrop\n", self.has_secret(SECRET_IN_DIRECTIONS));
         chain("message", &message) + &self.directions() + &self.probes()
@@ -21,8 +21,9 @@ impl Table<'_> {
 
     fn directions(&self) -> String {
         let (by_owner, at_rest, no_holders) = (message::BY_OWNER, message::AT_REST, message::NO_HOLDERS);
-        let subjects = self
-            .each_member(|name, other| format!("ether saddr {} goto about-{name}\n", Mac::of(&other.name)));
+        let subjects = self.each_member(|name, other| {
+            format!("ether saddr {} goto about-{name}\n", MacAddress::of(&other.name))
+        });
         let directions = format!(
             "udp sport {} {} drop\n\
              udp sport & {by_owner} != 0 {}\n\
@@ -74,9 +75,9 @@ impl Table<'_> {
              {ttl} {} {is_for_me}goto answer\n\
              {ttl} {} {is_own}update @{HEARD} {{ ether saddr . tcp sport }}\n\
              drop\n",
-            Leg::OwnProbe,
-            Leg::Probe,
-            Leg::Answer
+            TunnelLeg::OwnProbe,
+            TunnelLeg::Probe,
+            TunnelLeg::Answer
         );
         chain("probe", &probe) + &chain("answer", &(self.findings() + "goto to_sender\n"))
     }
@@ -84,18 +85,22 @@ impl Table<'_> {
     /// Returns the rules that encode this host's state in the source port of an answer. There is one rule for each
     /// combination of findings, and the last matching rule wins.
     fn findings(&self) -> String {
-        let condition = |finding: &Finding| match finding {
-            Finding::Address => "fib daddr type local ".to_owned(),
-            Finding::Traffic => format!("meta protocol @{ENTERED} "),
-            Finding::Stall => format!("meta protocol @{STALLED} "),
+        let condition = |finding: &RelayProbeFlag| match finding {
+            RelayProbeFlag::Address => "fib daddr type local ".to_owned(),
+            RelayProbeFlag::Traffic => format!("meta protocol @{ENTERED} "),
+            RelayProbeFlag::Stall => format!("meta protocol @{STALLED} "),
         };
         // Rewrite the destination to a VIP from this member's own configuration. While a VIP is being added or removed,
         // the probe may be addressed to a VIP that is not configured here.
-        let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
+        let own_vip =
+            self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| IpFamily::of(*vip) == self.family);
         let mut rules = own_vip.map_or_default(|vip| format!("{} daddr set {vip}\n", self.ip));
-        for bits in 0..1 << Finding::ALL.len() {
-            let conditions: String =
-                Finding::ALL.iter().filter(|finding| bits & **finding as u16 != 0).map(condition).collect();
+        for bits in 0..1 << RelayProbeFlag::ALL.len() {
+            let conditions: String = RelayProbeFlag::ALL
+                .iter()
+                .filter(|finding| bits & **finding as u16 != 0)
+                .map(condition)
+                .collect();
             rules += &format!("{conditions}tcp sport set {}\n", message::FIRST_ANSWER + bits);
         }
         rules

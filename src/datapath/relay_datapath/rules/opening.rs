@@ -2,11 +2,11 @@
 //! The host forwards the SYN if the directions name another member, or if nothing is listening locally. A SYN that
 //! arrived through the tunnel is never forwarded again.
 
-use super::super::leg::Leg;
+use super::super::leg::TunnelLeg;
 use super::super::sets::{ENTERED, QUEUED_LIFETIME, SEARCHING, STALLED, turn_off, turn_on};
-use super::{Table, chain};
+use super::{NftTableGenerator, chain};
 
-impl Table<'_> {
+impl NftTableGenerator<'_> {
     pub(super) fn opening(&self) -> String {
         let Self { outside, flow, .. } = self;
         let mac = self.rules.mac;
@@ -45,7 +45,7 @@ impl Table<'_> {
         if self.rules.has_nat {
             offer += "goto watch\n";
         }
-        chain("forward_new", &(offers + &self.send_to_new(Leg::Last))) + &chain("offer", &offer)
+        chain("forward_new", &(offers + &self.send_to_new(TunnelLeg::Last))) + &chain("offer", &offer)
     }
 
     /// The chain that forwards a new connection to the spare member if no local program listens for it.
@@ -55,7 +55,7 @@ impl Table<'_> {
             format!(
                 "meta protocol @spare-{name} delete @young {{ {flow} }} update @elsewhere {{ {flow} }}\n\
                  meta protocol @spare-{name} {}",
-                self.send(name, Leg::Last)
+                self.send(name, TunnelLeg::Last)
             )
         });
         chain("no_listener", &format!("socket transparent <= 1 return\n{spares}"))

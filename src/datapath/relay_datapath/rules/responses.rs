@@ -4,12 +4,12 @@
 //! connection, the rules suppress the reset and add the connection to the set `elsewhere`. The client's retransmission
 //! then starts a [search](super::search). A reset is allowed only after that search has failed.
 
-use super::super::Family;
-use super::super::device::Segments;
+use super::super::IpFamily;
+use super::super::device::MaxSegmentSizes;
 use super::super::sets::{RETRY_LIFETIME, SEARCHING, turn_on};
-use super::{Table, chain};
+use super::{NftTableGenerator, chain};
 
-impl Table<'_> {
+impl NftTableGenerator<'_> {
     pub(super) fn responses(&self, vips: &str) -> String {
         let ip = self.ip;
         let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
@@ -57,8 +57,8 @@ impl Table<'_> {
     /// SYN-ACK carries a SYN cookie, the chain also adds the connection to the set `cookies`. Such a SYN-ACK is
     /// recognizable because it belongs to no socket.
     fn handshake(&self, flow: &str) -> String {
-        let Segments { v4, v6 } = self.rules.segments;
-        let segment = if self.family == Family::V4 { v4 } else { v6 };
+        let MaxSegmentSizes { v4, v6 } = self.rules.segments;
+        let segment = if self.family == IpFamily::V4 { v4 } else { v6 };
         // Skip NAT connections. A container's SYN-ACK has no socket on this host, so it would be mistaken for a SYN
         // cookie.
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
@@ -74,7 +74,7 @@ impl Table<'_> {
     /// as their source, which is now a local address. The IPv4 stack drops such packets if they arrive from outside, so
     /// the chain reinjects them through the loopback interface.
     fn for_local_client(&self) -> String {
-        if self.family != Family::V4 {
+        if self.family != IpFamily::V4 {
             return String::new();
         }
         let rule = format!(

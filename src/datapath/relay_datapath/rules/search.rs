@@ -11,17 +11,17 @@
 //! 3. If nobody keeps the packet, it goes to the member that takes new connections. That member's kernel either
 //!    completes the handshake or resets the connection.
 //!
-//! A packet cannot loop, because each hop advances either to a later [`Leg`] or to a later member in name order.
+//! A packet cannot loop, because each hop advances either to a later [`TunnelLeg`] or to a later member in name order.
 //!
 //! A host is *at rest* while its `SEARCHING` switch is off. A host at rest lets a packet of an unknown connection reach
 //! its kernel. The rules [suppress the kernel's reset](super::responses), and search when the client retransmits.
 
-use super::super::device::Mac;
-use super::super::leg::Leg;
+use super::super::device::MacAddress;
+use super::super::leg::TunnelLeg;
 use super::super::sets::{ENTERED, FOLLOWING, SEARCHING, turn_on};
-use super::{Table, any_of, chain};
+use super::{NftTableGenerator, any_of, chain};
 
-impl Table<'_> {
+impl NftTableGenerator<'_> {
     pub(super) fn search(&self, vips: &str) -> String {
         [self.sort(vips), self.lead(), self.answer_others(), self.keep_own(), self.copy_error()].concat()
     }
@@ -53,18 +53,18 @@ impl Table<'_> {
             "ether daddr {} accept\niifname != {outside} accept\nmeta protocol @{SEARCHING} {}\n{}",
             self.rules.mac,
             turn_on(ENTERED),
-            self.send_to_new(Leg::Last)
+            self.send_to_new(TunnelLeg::Last)
         );
         let from_tunnel = format!(
             "{ttl} vmap {{ {} : goto asked, {} : goto asked, {} : goto asked, {} : goto ask_likely, \
              {} : goto ask_next_likely, {} : goto ask_next_holder }}\n\
              goto stay\n",
-            Leg::AskNew,
-            Leg::AskLikely,
-            Leg::AskHolder,
-            Leg::BackFromNew,
-            Leg::BackFromLikely,
-            Leg::BackFromHolder,
+            TunnelLeg::AskNew,
+            TunnelLeg::AskLikely,
+            TunnelLeg::AskHolder,
+            TunnelLeg::BackFromNew,
+            TunnelLeg::BackFromLikely,
+            TunnelLeg::BackFromHolder,
         );
         chain("vip", &vip)
             + &chain("enters", &enters)
@@ -77,18 +77,18 @@ impl Table<'_> {
         let flow = &self.flow;
         let search = format!(
             "{flow} @offered jump completed\njump keep_own\n{}goto ask_likely\n",
-            self.send_to_new(Leg::AskNew)
+            self.send_to_new(TunnelLeg::AskNew)
         );
         // Record the connection in `elsewhere`, so that its packets are still forwarded after `SEARCHING` turns off.
         // Otherwise forwarding would resume only after this kernel had tried to reset the connection.
         let note = format!("update @elsewhere {{ {flow} }}\n");
-        let (likely, next_likely) = self.round("likely", Leg::AskLikely);
-        let (holders, next_holder) = self.round("holds", Leg::AskHolder);
+        let (likely, next_likely) = self.round("likely", TunnelLeg::AskLikely);
+        let (holders, next_holder) = self.round("holds", TunnelLeg::AskHolder);
         // Check for a local socket again, because an earlier packet may have completed the handshake during this
         // search.
         let end = format!(
             "socket wildcard 0 fib daddr type local goto stay\njump stay_if_trace\n{}goto stay\n",
-            self.send_to_new(Leg::Last)
+            self.send_to_new(TunnelLeg::Last)
         );
         [
             chain("search", &search),
@@ -112,18 +112,21 @@ impl Table<'_> {
     /// The `AskLikely` round skips the member that takes new connections, because that member has just been asked. The
     /// `AskHolder` round skips nobody, because a move during the search may have changed which member takes new
     /// connections.
-    fn round(&self, switch: &str, leg: Leg) -> (String, String) {
+    fn round(&self, switch: &str, leg: TunnelLeg) -> (String, String) {
         let (mut first, mut next, mut earlier) = (String::new(), String::new(), Vec::new());
         for other in &self.rules.others {
             let name = other.name.as_str();
-            let skip =
-                if leg == Leg::AskLikely { format!("meta protocol != @new-{name} ") } else { String::new() };
+            let skip = if leg == TunnelLeg::AskLikely {
+                format!("meta protocol != @new-{name} ")
+            } else {
+                String::new()
+            };
             let ask = format!("meta protocol @{switch}-{name} {skip}{}", self.send(name, leg));
             if !earlier.is_empty() {
                 next += &format!("ether saddr {} {ask}", any_of(&earlier));
             }
             first += &ask;
-            earlier.push(Mac::of(&other.name).to_string());
+            earlier.push(MacAddress::of(&other.name).to_string());
         }
         (first, next)
     }
@@ -135,7 +138,7 @@ impl Table<'_> {
         let asked = format!(
             "{}\njump keep_own\n{ttl} {} {flow} != @elsewhere jump keep_trace\ngoto to_sender\n",
             turn_on("unsure"),
-            Leg::AskHolder
+            TunnelLeg::AskHolder
         );
         chain("asked", &asked) + &chain("keep_trace", &self.keep_trace("accept"))
     }
@@ -179,7 +182,7 @@ impl Table<'_> {
     /// could be meant for any of them.
     fn copy_error(&self) -> String {
         let copies = self.each_member(|name, other| {
-            let (ttl, leg, gateway) = (self.ttl, Leg::Last.ttl_before_dup(), self.gateway(other));
+            let (ttl, leg, gateway) = (self.ttl, TunnelLeg::Last.ttl_before_dup(), self.gateway(other));
             format!("meta protocol @holds-{name} {ttl} set {leg} dup to {gateway}\n")
         });
         chain("copy_error", &copies)

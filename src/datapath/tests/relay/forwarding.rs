@@ -6,9 +6,10 @@ use std::time::Instant;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 use vipd_datapath::relay_datapath::{
-    HOLDER_LIFETIME, Host, KernelRelay, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Relay as _,
+    HOLDER_LIFETIME, KernelRelay, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, RelayDatapath as _,
+    RelayHostSettings,
 };
-use vipd_engine::decide::Directions;
+use vipd_engine::decide::RelayDirections;
 
 use crate::group::{Group, name, owned_by};
 use crate::network::{Network, SILENCE_TIMEOUT, eventually, isolated, vips};
@@ -211,7 +212,7 @@ fn the_owners_directions_take_precedence_briefly() {
         std::thread::sleep(OWNER_PRECEDENCE);
         group.suggest("a", &owned_by("c", &[]));
         group.connect("c");
-        group.direct("b", &Directions { holders: [name("c")].into(), ..Directions::default() });
+        group.direct("b", &RelayDirections { holders: [name("c")].into(), ..RelayDirections::default() });
         group.probe("b");
         group.connect("a");
     });
@@ -279,7 +280,7 @@ fn only_haproxys_connections_are_closed() {
         let _other_service = a.run(TcpListener::bind((vip, 5432))).unwrap();
         let _of_others = [a, client].map(|host| host.run(TcpStream::connect((vip, 5432))).unwrap());
         let close = |haproxy_ports| {
-            let relay = KernelRelay::new(Host { haproxy_ports, ..a.settings(false) });
+            let relay = KernelRelay::new(RelayHostSettings { haproxy_ports, ..a.settings(false) });
             a.run(async move { relay.close_connections(|| true).await }).unwrap();
             [8080, 5432].map(|port| a.sh(&format!("ss -Htn state established sport {port}")).lines().count())
         };

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use vipd_datapath::relay_datapath::{KernelRelay, Probes, Relay as _, RelayError};
-use vipd_engine::decide::{Directions, Permit};
+use vipd_datapath::relay_datapath::{KernelRelay, RelayDatapath as _, RelayError, RelayProbeResults};
+use vipd_engine::decide::{Permit, RelayDirections};
 use vipd_model::{Epoch, Name, Term, Time};
 
 use crate::network::{Host, Network, eventually};
@@ -25,9 +25,15 @@ pub fn names(texts: &[&str]) -> BTreeSet<Name> {
 }
 
 /// Returns the directions for a cluster with this owner, in which `former_owners` still have connections.
-pub fn owned_by(owner: &str, former_owners: &[&str]) -> Directions {
+pub fn owned_by(owner: &str, former_owners: &[&str]) -> RelayDirections {
     let holders = names(&[former_owners, &[owner]].concat());
-    Directions { new: Some(name(owner)), spare: None, likely: holders.clone(), holders, has_moved: true }
+    RelayDirections {
+        new_connections_to: Some(name(owner)),
+        spare: None,
+        likely_holders: holders.clone(),
+        holders,
+        has_moved: true,
+    }
 }
 
 pub struct Group {
@@ -77,7 +83,7 @@ impl Group {
     }
 
     /// Sends directions from `host` to its own kernel, and waits until they have arrived.
-    pub fn suggest(&self, host: &str, directions: &Directions) {
+    pub fn suggest(&self, host: &str, directions: &RelayDirections) {
         self.relay(host).suggest(directions);
         eventually("the probes are answered", || self.probe(host).answers.values().all(Option::is_some));
     }
@@ -89,7 +95,7 @@ impl Group {
         eventually("the rules let resets pass", || !self.host(host).sh(list).contains("expires"));
     }
 
-    pub fn direct(&self, sender: &str, directions: &Directions) {
+    pub fn direct(&self, sender: &str, directions: &RelayDirections) {
         let permit = Permit::for_tests(Term(1), Epoch(1), Time::MAX);
         for host in &self.network.members {
             self.relay(sender).direct(&name(host.name), directions, &permit);
@@ -101,7 +107,7 @@ impl Group {
         self.probe(sender);
     }
 
-    pub fn probe(&self, sender: &str) -> Probes {
+    pub fn probe(&self, sender: &str) -> RelayProbeResults {
         let relay = self.relay(sender);
         self.host(sender).run(async move { relay.probe().await }).unwrap()
     }

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
-use vipd_datapath::relay_datapath::{Peer, Relay as _};
-use vipd_model::Secret;
-use vipd_net::LoopGuard;
+use vipd_datapath::relay_datapath::{RelayDatapath as _, RelayPeer};
+use vipd_model::TunnelSecret;
+use vipd_net::RoutingLoopGuard;
 
 use crate::group::{Group, name, owned_by, prepare};
 use crate::network::{Host, Network, PEER_PORT, SILENCE_TIMEOUT, eventually, isolated, vips};
@@ -145,7 +145,7 @@ fn a_forwarded_packet_is_not_routed_onwards() {
         route(b, vip, false);
         let (stream, answer) = b.exchange(stream, 1);
         assert_eq!(answer.unwrap(), c.name, "a routes the packets that arrive on eth0");
-        let guard = a.run(async { LoopGuard::set(vips().to_vec()) });
+        let guard = a.run(async { RoutingLoopGuard::set(vips().to_vec()) });
         eventually("the rules against loops are set", || !guard.rules().borrow().is_empty());
         route(b, vip, true);
         assert!(b.exchange(stream, 1).1.is_err());
@@ -177,9 +177,9 @@ fn directions_and_probes_need_the_hosts_secret() {
     isolated("guards::directions_and_probes_need_the_hosts_secret", || {
         let group = Group::new();
         let (b, c) = (group.host("b"), group.host("c"));
-        for secret in [None, Some(Secret::new([b'c'; 16]))] {
+        for secret in [None, Some(TunnelSecret::new([b'c'; 16]))] {
             let (relay, others) =
-                (group.relay("b"), [Peer { secret, ..group.host("a").peer(false) }, c.peer(false)]);
+                (group.relay("b"), [RelayPeer { secret, ..group.host("a").peer(false) }, c.peer(false)]);
             b.run(async move { relay.prepare(others.into()).await }).unwrap();
             group.direct("b", &owned_by("b", &[]));
             eventually("c answers", || group.probe("b").answers[&name("c")].is_some());
@@ -197,7 +197,7 @@ fn probes_use_a_new_secret_at_once() {
     isolated("guards::probes_use_a_new_secret_at_once", || {
         let group = Group::new();
         let (relay, [a, c]) = (group.relay("b"), ["a", "c"].map(|other| group.host(other).peer(false)));
-        let without_secret = [Peer { secret: None, ..a.clone() }, c.clone()];
+        let without_secret = [RelayPeer { secret: None, ..a.clone() }, c.clone()];
         group.host("b").run(async move {
             relay.prepare(without_secret.into()).await.unwrap();
             assert!(relay.prepare([a, c].into()).now_or_never().is_none(), "the rules are not loaded yet");

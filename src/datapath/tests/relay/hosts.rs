@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _};
+use vipd_datapath::relay_datapath::{KernelRelay, RelayDatapath as _, RelayHostSettings};
 
 use crate::group::{Group, owned_by, prepare};
 use crate::network::{BOUND, Network, eventually, isolated, sh, vips};
@@ -100,7 +100,7 @@ fn forwarded_packets_arrive_on_the_vips_interface() {
         b.run(async move { first.close().await }).unwrap();
         b.sh("ip link add eth1 type veth peer name other; ip addr add 10.5.0.1/24 dev eth1; ip link set eth1 up
               ip link set other up; ip route replace default via 10.5.0.2; ip route add 10.9.0.0/16 via 10.0.0.1");
-        let relay = KernelRelay::new(Host { interface: "eth0".to_owned(), ..b.settings(false) });
+        let relay = KernelRelay::new(RelayHostSettings { interface: "eth0".to_owned(), ..b.settings(false) });
         prepare(b, &relay, &[a], false).unwrap();
         group.relays.push(relay);
         group.move_to("b", &[]);

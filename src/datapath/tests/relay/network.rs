@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
-use vipd_datapath::relay_datapath::{self, KernelRelay, Peer};
-use vipd_model::{Secret, Vip};
+use vipd_datapath::relay_datapath::{self, KernelRelay, RelayPeer};
+use vipd_model::{TunnelSecret, Vip};
 
 /// The environment variable that tells a test that it already runs inside the new namespaces.
 const INSIDE_VARIABLE: &str = "VIPD_TEST_RELAY";
@@ -59,12 +59,12 @@ pub fn vips() -> [Vip; 2] {
     ["192.168.77.10/32".parse().unwrap(), "fd00:77::10/128".parse().unwrap()]
 }
 
-pub fn settings(member: &str, address: SocketAddr) -> relay_datapath::Host {
-    relay_datapath::Host {
+pub fn settings(member: &str, address: SocketAddr) -> relay_datapath::RelayHostSettings {
+    relay_datapath::RelayHostSettings {
         cluster: "edge".parse().unwrap(),
         member: member.parse().unwrap(),
         address,
-        secret: Secret::new([member.as_bytes()[0]; 16]),
+        secret: TunnelSecret::new([member.as_bytes()[0]; 16]),
         vips: vips().to_vec(),
         interface: "lo".to_owned(),
         haproxy_ports: || Some(vec![PORT..=PORT]),
@@ -121,16 +121,16 @@ impl Host {
         text.parse().unwrap()
     }
 
-    pub fn peer(&self, v6: bool) -> Peer {
-        let relay_datapath::Host { member, address, secret, .. } = self.settings(v6);
-        Peer { name: member, address, secret: Some(secret) }
+    pub fn peer(&self, v6: bool) -> RelayPeer {
+        let relay_datapath::RelayHostSettings { member, address, secret, .. } = self.settings(v6);
+        RelayPeer { name: member, address, secret: Some(secret) }
     }
 
     pub fn relay(&self, v6: bool) -> KernelRelay {
         KernelRelay::new(self.settings(v6))
     }
 
-    pub fn settings(&self, v6: bool) -> relay_datapath::Host {
+    pub fn settings(&self, v6: bool) -> relay_datapath::RelayHostSettings {
         settings(self.name, (self.address(v6), PEER_PORT).into())
     }
 

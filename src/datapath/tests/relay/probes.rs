@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use vipd_datapath::relay_datapath::{Host, KernelRelay, remove_all};
-use vipd_engine::decide::HostState;
+use vipd_datapath::relay_datapath::{KernelRelay, RelayHostSettings, remove_all};
+use vipd_engine::decide::ProbedHostState;
 
 use crate::group::{Group, name, prepare};
 use crate::network::{Network, eventually, isolated, vips};
@@ -38,7 +38,7 @@ fn an_answer_reports_address_and_traffic() {
     isolated("probes::an_answer_reports_address_and_traffic", || {
         let group = Group::new();
         let shows = |has_address, has_traffic| {
-            let wanted = Some(HostState { has_address, has_traffic, ..HostState::default() });
+            let wanted = Some(ProbedHostState { has_address, has_traffic, ..ProbedHostState::default() });
             eventually(&format!("{wanted:?}"), || {
                 group.probe("b").answers[&name("a")].map(|(_, state)| state) == wanted
             });
@@ -63,7 +63,7 @@ fn a_host_reports_on_its_own_vips() {
         group.relays.pop();
         let [a, b] = &group.network.members[..] else { panic!("two members") };
         let more = vec!["192.168.77.5/32".parse().unwrap(), vips()[0]];
-        let relay = KernelRelay::new(Host { vips: more, ..b.settings(false) });
+        let relay = KernelRelay::new(RelayHostSettings { vips: more, ..b.settings(false) });
         prepare(b, &relay, &[a], false).unwrap();
         group.relays.push(relay);
         eventually("a has its address", || {

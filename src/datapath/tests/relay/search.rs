@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use vipd_datapath::relay_datapath::Relay as _;
-use vipd_engine::decide::Directions;
+use vipd_datapath::relay_datapath::RelayDatapath as _;
+use vipd_engine::decide::RelayDirections;
 
 use crate::group::{Group, name, names, owned_by, prepare};
 use crate::network::{Host, Network, eventually, isolated, vips};
 
 /// Returns the directions of zonal routing at rest, which means long after the last move.
-fn at_rest(holders: &[&str]) -> Directions {
-    Directions { holders: names(holders), spare: Some(name(holders[0])), ..Directions::default() }
+fn at_rest(holders: &[&str]) -> RelayDirections {
+    RelayDirections { holders: names(holders), spare: Some(name(holders[0])), ..RelayDirections::default() }
 }
 
-fn after_a_move(holders: &[&str], likely: &[&str]) -> Directions {
-    Directions { likely: names(likely), has_moved: true, ..at_rest(holders) }
+fn after_a_move(holders: &[&str], likely: &[&str]) -> RelayDirections {
+    RelayDirections { likely_holders: names(likely), has_moved: true, ..at_rest(holders) }
 }
 
 /// Starts counting the clients' packets that arrive at `host`. Returns a function that reads the count.

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use vipd_datapath::relay_datapath::{self, KernelRelay, Peer, Relay as _, RelayError};
+use vipd_datapath::relay_datapath::{self, KernelRelay, RelayDatapath as _, RelayError, RelayPeer};
 
 use crate::group::Group;
 use crate::network::{Host, Network, PEER_PORT, eventually, isolated, isolated_with, settings};
@@ -138,7 +138,7 @@ fn leftovers_of_an_old_port_are_removed() {
         let [a, b] = &network.members[..] else { panic!("two members") };
         let at = |port: u16, cluster: &str| {
             let (cluster, address) = (cluster.parse().unwrap(), (a.address(false), port).into());
-            KernelRelay::new(relay_datapath::Host { cluster, address, ..a.settings(false) })
+            KernelRelay::new(relay_datapath::RelayHostSettings { cluster, address, ..a.settings(false) })
         };
         for (port, cluster) in [(7410, "blue"), (7399, "edge"), (7400, "edge")] {
             prepare(a, &at(port, cluster), &[b]).unwrap();
@@ -214,7 +214,7 @@ fn prepare_error() -> RelayError {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let relay = KernelRelay::new(settings("a", ([127, 0, 0, 1], PEER_PORT).into()));
     let other =
-        Peer { name: "b".parse().unwrap(), address: ([127, 0, 0, 2], PEER_PORT).into(), secret: None };
+        RelayPeer { name: "b".parse().unwrap(), address: ([127, 0, 0, 2], PEER_PORT).into(), secret: None };
     let error = runtime.block_on(relay.prepare([other].into())).unwrap_err();
     let devices = std::fs::read_to_string("/proc/self/net/dev").unwrap();
     assert!(!devices.contains("vipd"), "{devices}");

@@ -1,4 +1,4 @@
-//! Who serves what. Every decision here is a function of [`Facts`], which the engine collects (`decide/facts.rs`).
+//! Who serves what. Every decision here is a function of [`PlacementFacts`], which the engine collects (`decide/facts.rs`).
 //!
 //! | question | answered in |
 //! |---|---|
@@ -16,31 +16,31 @@ pub(super) mod evidence;
 pub(super) mod place;
 pub(super) mod stuck;
 
-use self::evidence::losses::Losses;
-use self::evidence::members::Members;
-use self::evidence::service::Service;
-use self::evidence::strikes::Strikes;
-use super::ec2::permissions::Permissions;
-use super::{RaftView, Settings};
+use self::evidence::losses::ServiceLosses;
+use self::evidence::members::MemberStates;
+use self::evidence::service::ServiceGrade;
+use self::evidence::strikes::FailureStrikes;
+use super::ec2::permissions::RoutePermissions;
+use super::{MemberSettings, RaftView};
 use crate::ledger::Ledger;
-use vipd_model::{Health, Ineligible, Name, Time};
+use vipd_model::{Health, IneligibilityReason, Name, Time};
 
 /// All inputs to the decisions in this module.
-pub(crate) struct Facts<'a> {
+pub(crate) struct PlacementFacts<'a> {
     pub now: Time,
-    pub settings: &'a Settings,
+    pub settings: &'a MemberSettings,
     pub raft: &'a RaftView,
     pub ledger: &'a Ledger,
-    pub members: Members<'a>,
-    pub strikes: &'a Strikes,
-    pub losses: &'a Losses,
-    pub local: Local<'a>,
+    pub members: MemberStates<'a>,
+    pub strikes: &'a FailureStrikes,
+    pub losses: &'a ServiceLosses,
+    pub local: LocalFacts<'a>,
 }
 
 /// Facts about the local member that are not in its report.
-pub(crate) struct Local<'a> {
+pub(crate) struct LocalFacts<'a> {
     /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
-    pub ineligible: Option<Ineligible>,
+    pub ineligible: Option<IneligibilityReason>,
     /// The result of the health checks, ignoring any other problem that the member has.
     pub health: &'a Health,
     /// True if a local health check has only just failed, and it is too early to tell whether it fails on the other
@@ -52,10 +52,10 @@ pub(crate) struct Local<'a> {
     pub ec2_lost_alone_at: Option<Time>,
     /// Whether the latest attempt to read the routes got no response.
     pub do_reads_fail: bool,
-    pub permissions: &'a Permissions,
+    pub permissions: &'a RoutePermissions,
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     fn me(&self) -> &Name {
         &self.settings.me
     }
@@ -65,13 +65,13 @@ impl Facts<'_> {
     }
 
     /// What clients get from the local member.
-    fn service(&self) -> Service {
-        self.members.local.service()
+    fn local_grade(&self) -> ServiceGrade {
+        self.members.local.grade()
     }
 
     /// Returns true if the local member could not serve any clients, even if all routes pointed at it.
     fn serves_nobody(&self) -> bool {
-        self.service() == Service::Down
+        self.local_grade() == ServiceGrade::Down
     }
 
     /// Returns true if the cluster uses single routing and `name` serves an Elastic IP.

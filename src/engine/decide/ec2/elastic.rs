@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use crate::decide::choice::evidence::members::MemberState;
-use crate::decide::choice::evidence::standing::{Standing, StandingRecord};
-use crate::decide::lead::owning::Owning;
+use crate::decide::choice::evidence::standing::{MemberStanding, StandingRecord};
+use crate::decide::lead::owning::OwningStage;
 use crate::decide::swaps::plan::is_free;
 use crate::decide::timing::READ_LAG;
-use crate::decide::{Engine, Stage};
+use crate::decide::{Engine, OwnershipStage};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::Destination;
-use vipd_model::{AllocationId, Name, Observed, Resource, RouteKey};
+use vipd_model::route::RouteDestination;
+use vipd_model::{AllocationId, Name, ObservedRoute, RouteKey, RouteResource};
 
 /// This member's secondary address for each Elastic IP, or an error if it does not have enough addresses.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Engine {
         let is_occupied = self.destination(route, assignee).is_some();
         let is_elsewhere = match shown {
             // An interface that we do not recognize may belong to `assignee`, if `assignee` has not reported yet.
-            Some(Observed::Active(Some(eni))) => {
+            Some(ObservedRoute::Active(Some(eni))) => {
                 self.member_behind(eni).map_or(is_occupied, |at| at != assignee)
             }
             shown => shown.is_some(),
@@ -78,9 +78,9 @@ impl Engine {
     /// Returns the member to which somebody else has moved the Elastic IP `route`, if the address may stay there. Moving
     /// it back would reset its connections a second time. Single routing and failback prescribe where an Elastic IP
     /// belongs, so it does not stay with either.
-    pub(crate) fn substitute_assignee(&self, route: &RouteKey, owning: &Owning) -> Option<&Name> {
+    pub(crate) fn substitute_assignee(&self, route: &RouteKey, owning: &OwningStage) -> Option<&Name> {
         let (assignment, record) = (&self.ledger.assignment, owning.swaps().record(route));
-        let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.tunable.failback;
+        let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.reloadable.failback;
         if !may_stay || record.progress().is_some() || record.is_in_flight() {
             return None;
         }
@@ -108,23 +108,23 @@ impl Engine {
     pub(crate) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
         let stays = |member: &MemberState<'_>| !member.notice_urgency().is_leaving();
         let is_steady = |record: &StandingRecord| {
-            record.standing == Standing::SERVING
-                && !record.has_stalled(self.now, self.settings.tunable.min_hold)
+            record.standing == MemberStanding::SERVING
+                && !record.has_stalled(self.now, self.settings.reloadable.min_hold)
         };
         self.standings.get(name).is_some_and(is_steady) && self.facts().members.get(name).is_some_and(stays)
     }
 
     /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.
     pub fn pending_assignee(&self, route: &RouteKey) -> Option<&Name> {
-        let Stage::Owning(owning) = &self.stage else { return None };
+        let OwnershipStage::Owning(owning) = &self.stage else { return None };
         self.substitute_assignee(route, owning)
     }
 
     /// Returns the Elastic IPs to assign to their [substitute assignees](Self::substitute_assignee). An address is left out
     /// while the read may lag behind our last call, or behind a call of the previous owner.
-    pub(crate) fn adopted_elastic_ips(&self, owning: &Owning) -> BTreeMap<Resource, Name> {
+    pub(crate) fn adopted_elastic_ips(&self, owning: &OwningStage) -> BTreeMap<RouteResource, Name> {
         let is_read_current = |route: &RouteKey| {
-            let last_call = owning.swaps().record(route).ended().unwrap_or(owning.since());
+            let last_call = owning.swaps().record(route).ended_at().unwrap_or(owning.since());
             self.routes.observed_from(last_call + READ_LAG).is_some()
         };
         let routes =
@@ -139,7 +139,8 @@ impl Engine {
     pub(crate) fn presumed_private_ips(&self, assignee: &Name) -> impl Iterator<Item = Ipv4Addr> {
         let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
         all.filter_map(move |(allocation, ip)| {
-            let assigned = self.ledger.assignment.assignees.get(&Resource::ElasticIp(allocation.clone()));
+            let assigned =
+                self.ledger.assignment.assignees.get(&RouteResource::ElasticIp(allocation.clone()));
             let at = ip.association.as_ref()?;
             if assigned == Some(assignee) && self.member_behind(&at.eni).is_none() {
                 at.private_ip
@@ -169,7 +170,7 @@ impl Engine {
             return Some(format!("it has never read the Elastic IPs: {error}"));
         }
         addresses.values().find_map(|ip| {
-            let foreign = observed.foreign_ip_on(&Destination { eni: eni.clone(), private_ip: Some(*ip) })?;
+            let foreign = observed.foreign_ip_on(&RouteDestination { eni: eni.clone(), private_ip: Some(*ip) })?;
             Some(format!(
                 "its address {ip} has the Elastic IP {foreign}, which is not the cluster's; if nobody needs it there, \
                  aws ec2 disassociate-address frees it; otherwise name another secondary address of {eni} in aws.private_ips"

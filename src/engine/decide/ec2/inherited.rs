@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::decide::timing::{MOVE_READ_LAG, READ_LAG};
 use crate::ledger::Assignment;
-use vipd_model::{Name, Resource, Time};
+use vipd_model::{Name, RouteResource, Time};
 
 #[derive(Debug)]
 pub(crate) struct InheritedMoves {
-    claimed: Time,
-    moves: BTreeMap<Resource, Move>,
+    claimed_at: Time,
+    moves: BTreeMap<RouteResource, InheritedMove>,
 }
 
 #[derive(Debug)]
-struct Move {
+struct InheritedMove {
     /// The members that have served the resource since it was last confirmed.
     from: BTreeSet<Name>,
     to: Name,
@@ -25,22 +25,22 @@ struct Move {
 
 impl InheritedMoves {
     pub(crate) fn at_claim(now: Time, assignment: &Assignment) -> Self {
-        let inherit = |(resource, from): (&Resource, &BTreeSet<Name>)| {
+        let inherit = |(resource, from): (&RouteResource, &BTreeSet<Name>)| {
             Some((
                 resource.clone(),
-                Move {
+                InheritedMove {
                     from: from.clone(),
                     to: assignment.assignees.get(resource)?.clone(),
                     is_reopened: false,
                 },
             ))
         };
-        Self { claimed: now, moves: assignment.unconfirmed.iter().filter_map(inherit).collect() }
+        Self { claimed_at: now, moves: assignment.unconfirmed.iter().filter_map(inherit).collect() }
     }
 
     /// Returns true if the previous owner has lately sent `resource` to `member`, or was about to.
-    pub(crate) fn may_have_reached(&self, now: Time, resource: &Resource, member: &Name) -> bool {
-        now.since(self.claimed) < MOVE_READ_LAG
+    pub(crate) fn may_have_reached(&self, now: Time, resource: &RouteResource, member: &Name) -> bool {
+        now.since(self.claimed_at) < MOVE_READ_LAG
             && self.moves.get(resource).is_some_and(|moved| moved.to == *member)
     }
 
@@ -51,13 +51,13 @@ impl InheritedMoves {
         &mut self,
         now: Time,
         assignment: &Assignment,
-        should_leave: impl Fn(&Resource, &Name, &Name) -> bool,
-    ) -> BTreeSet<Resource> {
+        should_leave: impl Fn(&RouteResource, &Name, &Name) -> bool,
+    ) -> BTreeSet<RouteResource> {
         let mut doubtful = BTreeSet::new();
-        if now.since(self.claimed) >= READ_LAG {
+        if now.since(self.claimed_at) >= READ_LAG {
             return doubtful;
         }
-        for (resource, Move { from, to, is_reopened }) in &mut self.moves {
+        for (resource, InheritedMove { from, to, is_reopened }) in &mut self.moves {
             let Some(assignee) =
                 assignment.assignees.get(resource).filter(|assignee| from.contains(*assignee))
             else {

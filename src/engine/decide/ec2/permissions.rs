@@ -14,123 +14,124 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::decide::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
-use crate::decide::{Effect, Engine, Notice, Now, Stage};
+use crate::decide::{Effect, Engine, LogNotice, OwnershipStage, StepTime};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Explanation, Swap};
-use vipd_model::{Resource, RouteKey, Time};
+use vipd_model::route::{CloudError, ErrorExplanation, RouteSwap};
+use vipd_model::{RouteKey, RouteResource, Time};
 
 /// The latest result from EC2 on whether this member may change one table.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Permission {
+pub struct RoutePermission {
     pub at: Time,
-    pub denied: Option<Denied>,
+    pub denial: Option<PermissionDenial>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Denied {
-    pub why: Explanation,
+pub struct PermissionDenial {
+    pub why: ErrorExplanation,
     /// When EC2 first said so.
     pub since: Time,
 }
 
 #[derive(Debug)]
-pub(crate) struct Permissions {
-    known: BTreeMap<Resource, Permission>,
+pub(crate) struct RoutePermissions {
+    known: BTreeMap<RouteResource, RoutePermission>,
     /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
     /// neither allowed nor denied the change.
-    not_found: BTreeMap<Resource, Time>,
+    not_found: BTreeMap<RouteResource, Time>,
     /// The tables whose routes the owner cannot correct, each with the time at which this member learned that.
-    in_question: BTreeMap<Resource, Time>,
+    awaiting_proof: BTreeMap<RouteResource, Time>,
     /// The earliest time for the next DryRun on such a table.
-    next_proof: Time,
+    next_proof_at: Time,
     /// When the next DryRun is due.
-    next: Time,
+    next_dry_run_at: Time,
     /// When the DryRun in progress was sent.
-    asked: Option<Time>,
+    dry_run_sent_at: Option<Time>,
     /// When a move was last seen under way.
-    moved: Time,
+    last_move_at: Time,
     /// True if the last DryRun jumped the queue to check a denied table (denied to this member or to the
     /// owner). If so, the next DryRun picks the least recently checked of all tables.
-    hurried: bool,
+    was_last_prioritized: bool,
     /// True if the EC2 endpoint has ignored the DryRun flag and executed the call for real. If so, no further DryRun is
     /// sent (FENCING.md, section 4).
-    ignored: bool,
+    is_dry_run_ignored: bool,
 }
 
 /// A DryRun that is due.
-pub(crate) struct DryRun {
-    swap: Swap,
-    /// The next value of [`Permissions::hurried`].
-    is_hurried: bool,
+pub(crate) struct PermissionDryRun {
+    swap: RouteSwap,
+    /// The next value of [`RoutePermissions::was_last_prioritized`].
+    is_prioritized: bool,
 }
 
-impl Permissions {
+impl RoutePermissions {
     pub(crate) fn new(now: Time) -> Self {
         Self {
             known: BTreeMap::new(),
             not_found: BTreeMap::new(),
-            in_question: BTreeMap::new(),
-            next_proof: now,
-            next: now,
-            asked: None,
-            moved: now,
-            hurried: false,
-            ignored: false,
+            awaiting_proof: BTreeMap::new(),
+            next_proof_at: now,
+            next_dry_run_at: now,
+            dry_run_sent_at: None,
+            last_move_at: now,
+            was_last_prioritized: false,
+            is_dry_run_ignored: false,
         }
     }
 
-    pub(crate) fn record_allowed(&mut self, now: Time, table: &Resource) {
+    pub(crate) fn record_allowed(&mut self, now: Time, table: &RouteResource) {
         if self.is_denied(table) {
             // The policy has been corrected, so the other denials have probably ended too.
-            (self.next, self.hurried) = (self.next.min(now + DENIAL_RECHECK_INTERVAL), false);
+            (self.next_dry_run_at, self.was_last_prioritized) =
+                (self.next_dry_run_at.min(now + DENIAL_RECHECK_INTERVAL), false);
         }
-        self.known.insert(table.clone(), Permission { at: now, denied: None });
+        self.known.insert(table.clone(), RoutePermission { at: now, denial: None });
     }
 
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
-    pub(crate) fn record_denied(&mut self, now: Time, table: &Resource, why: Explanation) -> bool {
+    pub(crate) fn record_denied(&mut self, now: Time, table: &RouteResource, why: ErrorExplanation) -> bool {
         let before = self.denied_during(table).map(|period| *period.start());
-        let denied = Some(Denied { why, since: before.unwrap_or(now) });
-        self.known.insert(table.clone(), Permission { at: now, denied });
+        let denied = Some(PermissionDenial { why, since: before.unwrap_or(now) });
+        self.known.insert(table.clone(), RoutePermission { at: now, denial: denied });
         before.is_none()
     }
 
     /// Records a DryRun that failed with `NotFound`. If the table was already denied, treats the denial as confirmed at
     /// `now`.
-    fn record_not_found(&mut self, now: Time, table: &Resource) {
+    fn record_not_found(&mut self, now: Time, table: &RouteResource) {
         self.not_found.insert(table.clone(), now);
-        if let Some(right) = self.known.get_mut(table).filter(|right| right.denied.is_some()) {
+        if let Some(right) = self.known.get_mut(table).filter(|right| right.denial.is_some()) {
             right.at = now;
         }
     }
 
     /// Returns when EC2 last responded to a DryRun or a swap for `table`.
-    fn checked_at(&self, table: &Resource) -> Option<Time> {
+    fn checked_at(&self, table: &RouteResource) -> Option<Time> {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
 
-    pub(crate) fn is_denied(&self, table: &Resource) -> bool {
+    pub(crate) fn is_denied(&self, table: &RouteResource) -> bool {
         self.denied_during(table).is_some()
     }
 
     /// Returns the time from EC2's first denial of `table` to its latest.
-    pub(crate) fn denied_during(&self, table: &Resource) -> Option<RangeInclusive<Time>> {
+    pub(crate) fn denied_during(&self, table: &RouteResource) -> Option<RangeInclusive<Time>> {
         let permission = self.known.get(table)?;
-        Some(permission.denied.as_ref()?.since..=permission.at)
+        Some(permission.denial.as_ref()?.since..=permission.at)
     }
 
     /// Replaces the tables whose routes the owner cannot correct.
-    pub(crate) fn set_in_question(&mut self, now: Time, tables: Vec<Resource>) {
-        let known = std::mem::take(&mut self.in_question);
-        self.in_question.extend(tables.into_iter().map(|table| {
+    pub(crate) fn set_awaiting_proof(&mut self, now: Time, tables: Vec<RouteResource>) {
+        let known = std::mem::take(&mut self.awaiting_proof);
+        self.awaiting_proof.extend(tables.into_iter().map(|table| {
             let since = known.get(&table).copied().unwrap_or(now);
             (table, since)
         }));
     }
 
     /// Returns true if the owner waits for this member to check `table`.
-    fn needs_proof(&self, table: &Resource) -> bool {
-        self.in_question.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
+    fn needs_proof(&self, table: &RouteResource) -> bool {
+        self.awaiting_proof.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
     }
 
     /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
@@ -141,30 +142,36 @@ impl Permissions {
         Some(format!("{}{more}", first.why))
     }
 
-    pub(crate) fn denials(&self) -> impl Iterator<Item = (&Resource, &Denied)> {
-        self.known.iter().filter_map(|(table, right)| Some((table, right.denied.as_ref()?)))
+    pub(crate) fn denials(&self) -> impl Iterator<Item = (&RouteResource, &PermissionDenial)> {
+        self.known.iter().filter_map(|(table, right)| Some((table, right.denial.as_ref()?)))
     }
 
     pub(crate) fn on_dry_run_ended(
         &mut self,
-        now: Now,
-        swap: &Swap,
+        now: StepTime,
+        swap: &RouteSwap,
         result: Result<(), CloudError>,
         out: &mut Vec<Effect>,
     ) {
-        self.asked = None;
+        self.dry_run_sent_at = None;
         match result {
             Ok(()) => self.record_allowed(now.time, &swap.route.resource()),
             Err(error @ CloudError::Unauthorized { .. }) => {
                 let table = swap.route.resource();
                 if self.record_denied(now.time, &table, error.explain()) {
-                    out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
+                    out.push(Effect::Notify(LogNotice::PermissionDenied {
+                        resource: table,
+                        why: error.to_string(),
+                    }));
                 }
             }
             Err(error @ CloudError::DryRunIgnored { .. }) => {
-                self.ignored = true;
+                self.is_dry_run_ignored = true;
                 let table = swap.route.resource();
-                out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
+                out.push(Effect::Notify(LogNotice::PermissionDenied {
+                    resource: table,
+                    why: error.to_string(),
+                }));
             }
             // EC2 did not find the resource to change, so the response does not show whether we have permission.
             Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
@@ -177,20 +184,20 @@ impl Permissions {
 
     /// Postpones DryRuns, because a move is in progress or may be about to start.
     pub(crate) fn on_move(&mut self, now: Time) {
-        self.moved = now;
+        self.last_move_at = now;
     }
 
-    pub(crate) fn send(&mut self, now: Time, dry_run: DryRun) -> Effect {
-        self.next = now + DRY_RUN_INTERVAL;
+    pub(crate) fn send(&mut self, now: Time, dry_run: PermissionDryRun) -> Effect {
+        self.next_dry_run_at = now + DRY_RUN_INTERVAL;
         if self.needs_proof(&dry_run.swap.route.resource()) {
-            self.next_proof = now + DENIAL_RECHECK_INTERVAL;
+            self.next_proof_at = now + DENIAL_RECHECK_INTERVAL;
         }
-        (self.asked, self.hurried) = (Some(now), dry_run.is_hurried);
+        (self.dry_run_sent_at, self.was_last_prioritized) = (Some(now), dry_run.is_prioritized);
         Effect::DryRun(dry_run.swap)
     }
 
     /// Forgets what EC2 said about tables that the cluster no longer manages.
-    pub(crate) fn retain(&mut self, managed: &[Resource]) {
+    pub(crate) fn retain(&mut self, managed: &[RouteResource]) {
         self.known.retain(|table, _| managed.contains(table));
         self.not_found.retain(|table, _| managed.contains(table));
     }
@@ -198,40 +205,42 @@ impl Permissions {
 
 impl Engine {
     /// Returns the latest known permission for each table.
-    pub(crate) fn permissions(&self) -> &BTreeMap<Resource, Permission> {
+    pub(crate) fn permissions(&self) -> &BTreeMap<RouteResource, RoutePermission> {
         &self.permissions.known
     }
 
     /// Returns true if a move is in progress or may be about to start. DryRuns are suspended during that time, because
     /// they share an EC2 rate limit with the move's swaps.
-    pub(crate) fn may_move(&self) -> bool {
+    pub(crate) fn is_move_likely(&self) -> bool {
         let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
-        let is_changing_owner =
-            matches!(self.stage, Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. });
+        let is_changing_owner = matches!(
+            self.stage,
+            OwnershipStage::Claiming(_) | OwnershipStage::HandingOver(_) | OwnershipStage::Transferred { .. }
+        );
         // No move will happen if this leader is ineligible and no other member can own the VIP.
-        let will_move = is_changing_owner && self.nobody_may_own().is_none();
+        let will_move = is_changing_owner && self.why_nobody_may_own().is_none();
         claimed || will_move || self.raft.leader.is_none() || self.ledger.handover.is_some()
     }
 
     /// The DryRun to send now, if it is time for one.
-    pub(crate) fn due_dry_run(&self, now: Time) -> Option<DryRun> {
+    pub(crate) fn due_dry_run(&self, now: Time) -> Option<PermissionDryRun> {
         let permissions = &self.permissions;
         // Wait for the DryRun in progress, but not forever, in case its result was lost. A DryRun normally finishes
         // within `attempt_timeout`.
         let is_waiting =
-            permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
-        if is_waiting || permissions.ignored || self.is_witness(&self.settings.me) {
+            permissions.dry_run_sent_at.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
+        if is_waiting || permissions.is_dry_run_ignored || self.is_witness(&self.settings.me) {
             return None;
         }
-        let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
-        let is_due = now >= permissions.next && !is_near_move;
-        self.dry_run_for_proof(now).or_else(|| is_due.then(|| self.dry_run_in_turn())?)
+        let is_near_move = now.since(permissions.last_move_at) < DRY_RUN_QUIET_PERIOD;
+        let is_due = now >= permissions.next_dry_run_at && !is_near_move;
+        self.dry_run_for_proof(now).or_else(|| is_due.then(|| self.dry_run_in_rotation())?)
     }
 
     /// The tables with a wrong route that the owner cannot correct, because EC2 denies it that table or does not answer it.
-    pub(crate) fn tables_beyond_owner(&self) -> Vec<Resource> {
+    pub(crate) fn tables_owner_cannot_correct(&self) -> Vec<RouteResource> {
         let Some(owner) =
-            self.ledger.owner().and_then(|owner| self.peers.get(owner)).filter(|owner| owner.reachable)
+            self.ledger.owner().and_then(|owner| self.peers.get(owner)).filter(|owner| owner.is_reachable)
         else {
             return Vec::new();
         };
@@ -239,33 +248,34 @@ impl Engine {
             .wrong_routes
             .keys()
             .map(RouteKey::resource)
-            .filter(|table| owner.denied.contains_key(table));
-        if owner.cut_off.is_none() {
+            .filter(|table| owner.denied_resources.contains_key(table));
+        if owner.ec2_problem.is_none() {
             return denied.collect();
         }
         let unread = self.wrong_routes().into_keys().map(|route| route.resource());
         denied.chain(unread).collect()
     }
 
-    fn dry_run_for_proof(&self, now: Time) -> Option<DryRun> {
+    fn dry_run_for_proof(&self, now: Time) -> Option<PermissionDryRun> {
         let permissions = &self.permissions;
-        if permissions.in_question.is_empty() || now < permissions.next_proof {
+        if permissions.awaiting_proof.is_empty() || now < permissions.next_proof_at {
             return None;
         }
         let routes =
             self.managed_routes().into_iter().filter(|route| permissions.needs_proof(&route.resource()));
         let swap = routes.filter_map(|route| self.swap_to(&route, &self.settings.me)).next()?;
-        Some(DryRun { swap, is_hurried: true })
+        Some(PermissionDryRun { swap, is_prioritized: true })
     }
 
     /// Returns a DryRun for the least recently checked table. One in every two DryRuns gives priority to denied tables.
     /// This includes the owner's denied tables as well as our own.
-    fn dry_run_in_turn(&self) -> Option<DryRun> {
+    fn dry_run_in_rotation(&self) -> Option<PermissionDryRun> {
         let mut routes = self.managed_routes();
         routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
         let owners = self.ledger.owner().and_then(|owner| self.peers.get(owner));
-        let urgent = |table: &Resource| {
-            self.permissions.is_denied(table) || owners.is_some_and(|peer| peer.denied.contains_key(table))
+        let urgent = |table: &RouteResource| {
+            self.permissions.is_denied(table)
+                || owners.is_some_and(|peer| peer.denied_resources.contains_key(table))
         };
         // EC2 grants permissions per table, so checking one VIP per table is enough. Ties go to the first route in the
         // list.
@@ -273,7 +283,10 @@ impl Engine {
             let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
             fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
         };
-        let is_hurried = !self.permissions.hurried && oldest(true).is_some();
-        Some(DryRun { swap: self.swap_to(oldest(is_hurried)?, &self.settings.me)?, is_hurried })
+        let is_hurried = !self.permissions.was_last_prioritized && oldest(true).is_some();
+        Some(PermissionDryRun {
+            swap: self.swap_to(oldest(is_hurried)?, &self.settings.me)?,
+            is_prioritized: is_hurried,
+        })
     }
 }

@@ -3,59 +3,61 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::decide::swaps::plan::{self, Fix, plan};
+use crate::decide::swaps::plan::{self, RouteFix, plan};
 use crate::decide::timing::{
     CUT_OFF_READ_INTERVAL, FAST_READ_INTERVAL, FAST_READ_PERIOD, FIRST_READS, FOLLOWER_READ_INTERVAL,
     READ_LAG, READ_TIMEOUT, SIGNATURE_LIFETIME,
 };
-use crate::decide::{Effect, Engine, Now, Stage};
+use crate::decide::{Effect, Engine, OwnershipStage, StepTime};
 use crate::ledger::Ledger;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Destination, Explanation, ObservedRoutes, ROUTES_MAX, Swap};
-use vipd_model::{EniId, Name, Observed, Resource, RouteKey, RouteTableId, Time};
+use vipd_model::route::{
+    CloudError, ErrorExplanation, ObservedRoutes, ROUTES_MAX, RouteDestination, RouteSwap,
+};
+use vipd_model::{EniId, Name, ObservedRoute, RouteKey, RouteResource, RouteTableId, Time};
 
 /// The maximum number of wrong routes in a report. A few are enough, because any one of them can start a turn.
 const WRONG_REPORTED_MAX: usize = 16;
 
 /// What this member knows of the managed routes.
 #[derive(Debug)]
-pub(crate) struct Routes {
+pub(crate) struct RouteTracker {
     /// The newest successful read, and when it began.
     observed: Option<(Time, ObservedRoutes)>,
     /// The routes that need a correction according to that read, each with the interface to which it leads.
-    wrong: BTreeMap<RouteKey, Option<EniId>>,
+    wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
     /// The routes that some read has shown, or `None` before the first read.
-    have_existed: Option<BTreeSet<RouteKey>>,
+    ever_seen_routes: Option<BTreeSet<RouteKey>>,
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
-    moved: Time,
+    last_move_at: Time,
     /// When this process learned of the owner's last two changes, the older one first.
     moves_learned: [Option<Time>; 2],
     /// When this member's last swap finished. The initial value is the process's start time, because vipd may have
     /// swapped a route just before it was restarted.
-    swapped: Time,
+    last_swap_at: Time,
     /// When the read in progress began.
-    asked: Option<Time>,
+    read_started_at: Option<Time>,
     /// When the next read is due.
-    next: Time,
-    read_error: Option<Explanation>,
+    next_read_at: Time,
+    read_error: Option<ErrorExplanation>,
     /// The error from each route's last failed swap. It is cleared once the route is correct again.
-    errors: BTreeMap<RouteKey, Explanation>,
+    errors: BTreeMap<RouteKey, ErrorExplanation>,
     contended: BTreeMap<RouteKey, usize>,
     repairs: u64,
 }
 
-impl Routes {
+impl RouteTracker {
     pub(crate) fn new(now: Time) -> Self {
         Self {
             observed: None,
-            wrong: BTreeMap::new(),
-            have_existed: None,
-            moved: now,
+            wrong_routes: BTreeMap::new(),
+            ever_seen_routes: None,
+            last_move_at: now,
             moves_learned: [None; 2],
-            swapped: now,
-            asked: None,
-            next: now,
+            last_swap_at: now,
+            read_started_at: None,
+            next_read_at: now,
             read_error: None,
             errors: BTreeMap::new(),
             contended: BTreeMap::new(),
@@ -65,18 +67,18 @@ impl Routes {
 
     /// Schedules the next read for no later than `at`. A read that is already in progress can satisfy the request.
     pub(crate) fn read_by(&mut self, at: Time) {
-        self.next = self.next.min(at);
+        self.next_read_at = self.next_read_at.min(at);
     }
 
     /// Requests a fresh read, which begins at `now` or later. A read that is already in progress does not count,
     /// because its response may be outdated.
     pub(crate) fn read_again(&mut self, now: Time) {
-        self.next = now;
+        self.next_read_at = now;
     }
 
     /// Abandons any read in progress, so that its response is ignored, and schedules a new read for `now`.
     pub(crate) fn restart_read(&mut self, now: Time) {
-        (self.asked, self.next) = (None, now);
+        (self.read_started_at, self.next_read_at) = (None, now);
     }
 
     /// The newest successful read, if it began after `since`.
@@ -92,13 +94,13 @@ impl Routes {
     /// Returns true if the newest read began so soon after a move that it may show the former target of `route`.
     pub(crate) fn may_lag_behind_move(&self, route: &RouteKey) -> bool {
         let shown = self.observed.as_ref().and_then(|(_, observed)| observed.routes.get(route));
-        matches!(shown, Some(Observed::Active(_) | Observed::Blackhole(_)))
-            && self.observed_from(self.moved + READ_LAG).is_none()
+        matches!(shown, Some(ObservedRoute::Active(_) | ObservedRoute::Blackhole(_)))
+            && self.observed_from(self.last_move_at + READ_LAG).is_none()
     }
 
     /// Returns true if the last move is so old that reads show it.
-    pub(crate) fn have_rested(&self, now: Time) -> bool {
-        now.since(self.moved) >= READ_LAG
+    pub(crate) fn do_reads_show_last_move(&self, now: Time) -> bool {
+        now.since(self.last_move_at) >= READ_LAG
     }
 
     /// Returns true if the second-to-last move may have happened less than `span` ago. The ledger's timestamps are not
@@ -116,26 +118,26 @@ impl Routes {
         let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());
         let assigned = |ledger: &Ledger| (ledger.assignment.version, ledger.assignment.unconfirmed.len());
         if progress(before) != progress(after) || assigned(before) != assigned(after) {
-            self.moved = now;
+            self.last_move_at = now;
         }
         // Treat a reassignment like a swap of our own, so that reads are distrusted for `READ_LAG`. The owner may have
         // just pointed a route at this member, and reads may not show that change yet.
         if assigned(before) != assigned(after) {
-            self.swapped = now;
+            self.last_swap_at = now;
         }
     }
 
     pub(crate) fn on_swap_ended(&mut self, now: Time) {
-        self.swapped = now;
+        self.last_swap_at = now;
     }
 
     /// Returns the time after which reads are sure to reflect this member's own swaps.
     pub(crate) fn own_swaps_show_from(&self) -> Time {
-        self.swapped + READ_LAG
+        self.last_swap_at + READ_LAG
     }
 
     /// Records an error for `route`. Returns true if the route had no error before.
-    pub(crate) fn set_error(&mut self, route: RouteKey, why: Explanation) -> bool {
+    pub(crate) fn set_error(&mut self, route: RouteKey, why: ErrorExplanation) -> bool {
         self.errors.insert(route, why).is_none()
     }
 
@@ -154,8 +156,8 @@ impl Routes {
     /// Starts a read if one is due. The adapter completes every read by its deadline, with an error if necessary. If
     /// that result gets lost, the next read starts anyway after `READ_TIMEOUT`.
     pub(crate) fn read_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if now >= self.next && self.asked.is_none_or(|at| now.since(at) >= READ_TIMEOUT) {
-            (self.asked, self.next) = (Some(now), now);
+        if now >= self.next_read_at && self.read_started_at.is_none_or(|at| now.since(at) >= READ_TIMEOUT) {
+            (self.read_started_at, self.next_read_at) = (Some(now), now);
             out.push(Effect::ReadRoutes);
         }
     }
@@ -163,7 +165,7 @@ impl Routes {
     /// Marks the read that began at `asked` as finished. Returns false if that read has been abandoned, in which case
     /// its response must be ignored.
     pub(crate) fn end_read(&mut self, asked: Time) -> bool {
-        self.asked.take_if(|at| *at == asked).is_some()
+        self.read_started_at.take_if(|at| *at == asked).is_some()
     }
 
     pub(crate) fn on_observed(&mut self, asked: Time, mut observed: ObservedRoutes) {
@@ -174,30 +176,36 @@ impl Routes {
     }
 
     /// Remembers the routes that exist in `observed`, and forgets those that are no longer managed.
-    pub(crate) fn note_existing(&mut self, observed: &ObservedRoutes, managed: &[Resource]) {
-        let existing = observed.routes.iter().filter(|(_, target)| **target != Observed::Missing);
-        let have_existed = self.have_existed.get_or_insert_default();
+    pub(crate) fn note_existing(&mut self, observed: &ObservedRoutes, managed: &[RouteResource]) {
+        let existing = observed.routes.iter().filter(|(_, target)| **target != ObservedRoute::Missing);
+        let have_existed = self.ever_seen_routes.get_or_insert_default();
         have_existed.extend(existing.map(|(route, _)| route.clone()));
         have_existed.retain(|route| managed.contains(&route.resource()));
     }
 
     /// Returns true if no read has shown that `route` exists, as in a table that has just been added.
     pub(crate) fn is_new(&self, route: &RouteKey) -> bool {
-        self.have_existed.as_ref().is_some_and(|existed| !existed.contains(route))
+        self.ever_seen_routes.as_ref().is_some_and(|existed| !existed.contains(route))
     }
 
-    pub(crate) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)], is_owner: bool) {
+    pub(crate) fn set_wrong_routes(
+        &mut self,
+        observed: &ObservedRoutes,
+        fixes: &[(RouteKey, RouteFix)],
+        is_owner: bool,
+    ) {
         let target = |route: &RouteKey| match observed.routes.get(route) {
-            Some(Observed::Active(eni)) => eni.clone(),
-            Some(Observed::Blackhole(_) | Observed::Missing) | None => None,
+            Some(ObservedRoute::Active(eni)) => eni.clone(),
+            Some(ObservedRoute::Blackhole(_) | ObservedRoute::Missing) | None => None,
         };
-        let to_swap = fixes.iter().filter(|(_, fix)| matches!(fix, Fix::Swap(_)));
+        let to_swap = fixes.iter().filter(|(_, fix)| matches!(fix, RouteFix::Swap(_)));
         // The owner also reports the deleted routes that vipd may not create, because a witness cannot see them. A
         // follower must not, because its report could start a turn that repairs nothing.
-        let deleted =
-            fixes.iter().filter(|(route, fix)| is_owner && *fix == Fix::Missing && !route.is_elastic());
+        let deleted = fixes
+            .iter()
+            .filter(|(route, fix)| is_owner && *fix == RouteFix::NeedsOperator && !route.is_elastic());
         let wrong = to_swap.chain(deleted).take(WRONG_REPORTED_MAX);
-        self.wrong = wrong.map(|(route, _)| (route.clone(), target(route))).collect();
+        self.wrong_routes = wrong.map(|(route, _)| (route.clone(), target(route))).collect();
     }
 
     pub(crate) fn on_read_failed(&mut self, error: &CloudError) {
@@ -207,8 +215,8 @@ impl Routes {
     /// Schedules the next read for `asked + interval`, where `asked` is the start of the last read. Does nothing if
     /// another read has been requested in the meantime.
     pub(crate) fn plan_next_read(&mut self, asked: Time, interval: Duration) {
-        if self.next <= asked {
-            self.next = asked + interval;
+        if self.next_read_at <= asked {
+            self.next_read_at = asked + interval;
         }
     }
 }
@@ -221,7 +229,7 @@ impl Engine {
 
     /// Whether [`observed`](Self::observed) was read after the newest move that the ledger shows.
     pub fn is_observed_current(&self) -> bool {
-        self.routes.observed_since(self.routes.moved).is_some()
+        self.routes.observed_since(self.routes.last_move_at).is_some()
     }
 
     /// When the read behind [`observed`](Self::observed) began, if routes have moved since.
@@ -234,26 +242,26 @@ impl Engine {
     /// has failed, or if routes have moved since.
     pub(crate) fn wrong_routes(&self) -> BTreeMap<RouteKey, Option<EniId>> {
         let is_current = self.is_observed_current() && self.read_error().is_none();
-        if is_current { self.routes.wrong.clone() } else { BTreeMap::new() }
+        if is_current { self.routes.wrong_routes.clone() } else { BTreeMap::new() }
     }
 
     /// When the read in progress began.
-    pub fn read_asked(&self) -> Option<Time> {
-        self.routes.asked
+    pub fn read_started_at(&self) -> Option<Time> {
+        self.routes.read_started_at
     }
 
     /// Why the newest read failed.
-    pub fn read_error(&self) -> Option<&Explanation> {
+    pub fn read_error(&self) -> Option<&ErrorExplanation> {
         self.routes.read_error.as_ref()
     }
 
     /// Returns the error if the latest read failed, either entirely or just for `route`.
-    pub fn read_error_of(&self, route: &RouteKey) -> Option<&Explanation> {
+    pub fn read_error_of(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
         self.read_error().or_else(|| self.observed()?.error_of(route))
     }
 
     /// Returns the error from the last failed swap of `route`, or `None` once the route is correct again.
-    pub fn route_error(&self, route: &RouteKey) -> Option<&Explanation> {
+    pub fn route_error(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
         self.routes.errors.get(route)
     }
 
@@ -287,7 +295,7 @@ impl Engine {
             Some(observed) => Box::new(observed.tables.iter()),
             None => Box::new(self.ledger.assignment.zones.keys()),
         };
-        self.settings.tunable.tables.iter().chain(tagged)
+        self.settings.reloadable.tables.iter().chain(tagged)
     }
 
     /// Every managed route, in the order in which they are swapped.
@@ -299,8 +307,9 @@ impl Engine {
         overlay.chain(plan::routes(&[], &[], elastic_ips)).collect()
     }
 
-    pub(crate) fn managed_resources(&self) -> Vec<Resource> {
-        let mut resources: Vec<Resource> = self.managed_routes().iter().map(RouteKey::resource).collect();
+    pub(crate) fn managed_resources(&self) -> Vec<RouteResource> {
+        let mut resources: Vec<RouteResource> =
+            self.managed_routes().iter().map(RouteKey::resource).collect();
         resources.dedup();
         resources
     }
@@ -312,12 +321,12 @@ impl Engine {
 
     /// Returns the destination that `route` needs in order to reach `member`, or `None` if the member's interface or
     /// private address is unknown.
-    pub(crate) fn destination(&self, route: &RouteKey, member: &Name) -> Option<Destination> {
+    pub(crate) fn destination(&self, route: &RouteKey, member: &Name) -> Option<RouteDestination> {
         let private_ip = match route {
             RouteKey::Overlay { .. } => None,
             RouteKey::Elastic { allocation } => Some(self.private_ip(member, allocation)?),
         };
-        Some(Destination { eni: self.interface_of(member)?.clone(), private_ip })
+        Some(RouteDestination { eni: self.interface_of(member)?.clone(), private_ip })
     }
 
     pub(crate) fn interface_of(&self, member: &Name) -> Option<&EniId> {
@@ -331,24 +340,24 @@ impl Engine {
     }
 
     /// The call that points `route` at `member`.
-    pub(crate) fn swap_to(&self, route: &RouteKey, member: &Name) -> Option<Swap> {
+    pub(crate) fn swap_to(&self, route: &RouteKey, member: &Name) -> Option<RouteSwap> {
         plan::swap(
             self.observed(),
             route,
             self.destination(route, member)?,
-            self.settings.tunable.create_missing,
+            self.settings.reloadable.create_missing,
         )
     }
 
     /// Returns the action that each managed route needs, according to `observed`. Only the owner acts on the result. The
     /// other members compare the routes with the ledger, and report the wrong ones.
-    pub(crate) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
+    pub(crate) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, RouteFix)> {
         // A new table is normally left alone until it is assigned an assignee. Skip that wait if there are more than
         // `ROUTES_MAX` routes, because the excess tables are never assigned one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {
-            let Stage::Owning(o) = &self.stage else {
+            let OwnershipStage::Owning(o) = &self.stage else {
                 return self.destination(route, self.ledger.assignee_of(&route.resource())?);
             };
             let is_undecided = self.needs_first_assignment(o.assigner())
@@ -360,20 +369,20 @@ impl Engine {
             observed,
             &self.settings.vips,
             self.elastic_ips(),
-            self.settings.tunable.create_missing,
+            self.settings.reloadable.create_missing,
             destination,
         )
     }
 
     /// Returns the current interval between reads of the routes (FENCING.md, F-c).
-    pub(crate) fn read_interval(&self, now: Now) -> Duration {
-        let Stage::Owning(o) = &self.stage else {
+    pub(crate) fn read_interval(&self, now: StepTime) -> Duration {
+        let OwnershipStage::Owning(o) = &self.stage else {
             let may_lag = now.time < self.routes.own_swaps_show_from() + FAST_READ_INTERVAL;
             let waits =
                 self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST_READ_PERIOD || may_lag);
             return if waits || self.ec2_access.is_uncertain() {
                 FAST_READ_INTERVAL
-            } else if self.cut_off().is_some() {
+            } else if self.why_cut_off_from_ec2().is_some() {
                 CUT_OFF_READ_INTERVAL
             } else {
                 FOLLOWER_READ_INTERVAL
@@ -394,7 +403,7 @@ impl Engine {
         {
             FAST_READ_INTERVAL
         } else {
-            self.settings.tunable.reconcile
+            self.settings.reloadable.reconcile_interval
         }
     }
 }

@@ -4,26 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::decide::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
-use crate::decide::{Effect, Engine, Stage};
-use vipd_model::route::{CloudError, Explanation, SubnetZones};
-use vipd_model::{Name, Resource, RouteKey, RouteTableId, Routing, Time};
+use crate::decide::{Effect, Engine, OwnershipStage};
+use vipd_model::route::{CloudError, ErrorExplanation, SubnetZones};
+use vipd_model::{Name, RouteKey, RouteResource, RouteTableId, RoutingMode, Time};
 
 /// The zone information that this member has read as the owner. It is discarded when the member loses ownership,
 /// because the next owner may read newer information.
 #[derive(Debug, Default)]
-pub(crate) struct Zones {
+pub(crate) struct TableZoneTracker {
     subnets: Option<SubnetZones>,
-    error: Option<Explanation>,
+    error: Option<ErrorExplanation>,
     next_read: Time,
     /// The tables covered by the read in progress.
-    asking: Option<BTreeSet<RouteTableId>>,
+    tables_being_read: Option<BTreeSet<RouteTableId>>,
     /// The managed tables for which a read has finished.
-    asked: BTreeSet<RouteTableId>,
+    tables_read: BTreeSet<RouteTableId>,
 }
 
-impl Zones {
+impl TableZoneTracker {
     pub(crate) fn on_read(&mut self, now: Time, result: Result<SubnetZones, CloudError>) {
-        self.asked.extend(self.asking.take().into_iter().flatten());
+        self.tables_read.extend(self.tables_being_read.take().into_iter().flatten());
         match result {
             Ok(subnets) => (self.subnets, self.error) = (Some(subnets), None),
             Err(error) => (self.error, self.next_read) = (Some(error.explain()), now + ZONE_RETRY_PAUSE),
@@ -37,15 +37,15 @@ impl Zones {
     /// Returns the effect that reads the zones now, or `None` if `tables` is empty. Also schedules the next read.
     pub(crate) fn read(&mut self, now: Time, tables: BTreeSet<RouteTableId>) -> Option<Effect> {
         self.next_read = now + ZONE_READ_INTERVAL;
-        self.asked.retain(|table| tables.contains(table));
-        self.asking = Some(tables).filter(|tables| !tables.is_empty());
-        self.asking.as_ref().map(|_| Effect::ReadZones)
+        self.tables_read.retain(|table| tables.contains(table));
+        self.tables_being_read = Some(tables).filter(|tables| !tables.is_empty());
+        self.tables_being_read.as_ref().map(|_| Effect::ReadZones)
     }
 
     /// Returns true if `table` became a managed table only after the last read of the subnets.
-    fn predate(&self, table: &RouteTableId) -> bool {
+    fn is_newer_than_last_read(&self, table: &RouteTableId) -> bool {
         self.subnets.as_ref().is_some_and(|subnets| !subnets.contains_key(table))
-            && !self.asked.contains(table)
+            && !self.tables_read.contains(table)
     }
 }
 
@@ -53,40 +53,41 @@ impl Engine {
     pub(crate) fn is_zone_read_due(&self, now: Time) -> bool {
         // Do not read the zones during a move, because the read would compete with the swaps for connections to EC2.
         // The zones are already in the ledger.
-        let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
-        now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving
+        let is_moving = self.routing() == RoutingMode::Zonal && !self.is_claim_done();
+        now >= self.zones.next_read && matches!(self.stage, OwnershipStage::Owning(_)) && !is_moving
     }
 
     /// Returns the managed tables that are not in `aws.table_zones`. Their zones have to be derived from their subnets.
     pub(crate) fn tables_needing_subnets(&self) -> impl Iterator<Item = RouteTableId> {
         self.managed_tables()
             .into_iter()
-            .filter(|table| !self.settings.tunable.table_zones.contains_key(table))
+            .filter(|table| !self.settings.reloadable.table_zones.contains_key(table))
     }
 
     /// Returns true if the subnets of a new table still have to be read, and no read is in progress.
-    pub(crate) fn has_unasked_table(&self) -> bool {
-        self.zones.asking.is_none()
-            && self.tables_needing_subnets().any(|table| !self.zones.asked.contains(&table))
+    pub(crate) fn has_table_with_unread_subnets(&self) -> bool {
+        self.zones.tables_being_read.is_none()
+            && self.tables_needing_subnets().any(|table| !self.zones.tables_read.contains(&table))
     }
 
     /// Returns true if the table of `route` is about to be assigned an assignee. The owner leaves the route alone until
     /// then, because it may already point at that assignee.
     pub(crate) fn is_new_table(&self, route: &RouteKey) -> bool {
         let RouteKey::Overlay { table, .. } = route else { return false };
-        if self.routing() == Routing::Single
+        if self.routing() == RoutingMode::Single
             || self.ledger.assignment.assignees.contains_key(&route.resource())
         {
             return false;
         }
-        let is_unread = self.zones.predate(table) && !self.settings.tunable.table_zones.contains_key(table);
+        let is_unread = self.zones.is_newer_than_last_read(table)
+            && !self.settings.reloadable.table_zones.contains_key(table);
         is_unread
             || (self.zone_of(table).is_some()
-                && self.standings.iter().any(|(_, record)| record.standing.takes()))
+                && self.standings.iter().any(|(_, record)| record.standing.is_assignable()))
     }
 
     /// Returns true if a read of the subnets has finished, successfully or not, or if no read is needed.
-    pub(crate) fn has_asked_for_zones(&self) -> bool {
+    pub(crate) fn has_finished_zone_read(&self) -> bool {
         self.zones.subnets.is_some()
             || self.zones.error.is_some()
             || self.tables_needing_subnets().next().is_none()
@@ -95,14 +96,14 @@ impl Engine {
     /// Returns the zone of each managed table that belongs to exactly one zone.
     pub(crate) fn table_zones(&self) -> BTreeMap<RouteTableId, Name> {
         let tables = self.managed_resources().into_iter().filter_map(|resource| match resource {
-            Resource::Table(table) => Some(table),
-            Resource::ElasticIp(_) => None,
+            RouteResource::Table(table) => Some(table),
+            RouteResource::ElasticIp(_) => None,
         });
         tables.filter_map(|table| self.zone_of(&table).cloned().map(|zone| (table, zone))).collect()
     }
 
     fn zone_of(&self, table: &RouteTableId) -> Option<&Name> {
-        if let Some(configured) = self.settings.tunable.table_zones.get(table) {
+        if let Some(configured) = self.settings.reloadable.table_zones.get(table) {
             return configured.as_ref();
         }
         match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
@@ -115,8 +116,10 @@ impl Engine {
     /// Whether `member` runs in `zone`, which is a zone's name or its id.
     pub(crate) fn is_in_zone(&self, member: &Name, zone: &Name) -> bool {
         let (described, id) = match self.peers.get(member) {
-            _ if *member == self.settings.me => (Some(&self.settings.tunable.own), &self.settings.zone_id),
-            Some(peer) => (peer.says.as_ref().map(|(_, says)| says), &peer.zone_id),
+            _ if *member == self.settings.me => {
+                (Some(&self.settings.reloadable.own_description), &self.settings.zone_id)
+            }
+            Some(peer) => (peer.self_description.as_ref().map(|(_, says)| says), &peer.zone_id),
             None => (None, &None),
         };
         let name =
@@ -128,7 +131,7 @@ impl Engine {
 /// Read access for `status`.
 impl Engine {
     /// Returns the error from the last read of the subnets, but only if the zone of some table is still unknown.
-    pub fn zone_error(&self) -> Option<&Explanation> {
+    pub fn zone_error(&self) -> Option<&ErrorExplanation> {
         let is_unknown = |table: RouteTableId| {
             let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
             !was_read && !self.ledger.assignment.zones.contains_key(&table)
@@ -139,10 +142,10 @@ impl Engine {
 
     /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does
     /// not.
-    pub fn why_crossing(&self, table: &RouteTableId) -> Option<String> {
-        let assignee = self.ledger.assignee_of(&Resource::Table(table.clone()))?;
+    pub fn why_traffic_crosses_zones(&self, table: &RouteTableId) -> Option<String> {
+        let assignee = self.ledger.assignee_of(&RouteResource::Table(table.clone()))?;
         match self.ledger.assignment.zones.get(table) {
-            _ if self.routing() == Routing::Single => None,
+            _ if self.routing() == RoutingMode::Single => None,
             Some(zone) if self.is_in_zone(assignee, zone) => None,
             Some(zone) => Some(self.why_not_served_in(zone, assignee)),
             None => self.why_without_zone(table),
@@ -153,7 +156,7 @@ impl Engine {
     /// no cross-zone traffic.
     fn why_without_zone(&self, table: &RouteTableId) -> Option<String> {
         match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
-            _ if self.settings.tunable.table_zones.contains_key(table) => {
+            _ if self.settings.reloadable.table_zones.contains_key(table) => {
                 Some("aws.table_zones gives it no zone".to_owned())
             }
             Some(zones) if zones.is_empty() => None,

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::decide::Engine;
-use crate::decide::host::streak::{Recent, Streak, Tally};
+use crate::decide::host::streak::{CounterWindow, FailureStreak, RequestTally};
 use crate::decide::timing::{REJECTION_MEMORY, REJECTION_SPAN, SUSPICION_SPAN};
-use vipd_model::{Checkup, Time, Traffic};
+use vipd_model::{FrontendCounters, HealthSummary, Time};
 
 /// A frontend's failures end as soon as it has answered most of its clients in a window of this length.
 const RECOVERY_WINDOW: Duration = Duration::from_secs(5);
@@ -27,31 +27,31 @@ const SUSPICIOUS_FAILURES: u64 = 10;
 const ANSWERS_PER_FAILURE: u64 = 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct FrontendResponses {
     /// `None` while HAProxy's rows are unknown.
-    frontends: Option<BTreeMap<String, Frontend>>,
+    frontends: Option<BTreeMap<String, FrontendHistory>>,
     /// HAProxy's process at the last reading.
     process: Option<u32>,
 }
 
 #[derive(Debug)]
-struct Frontend {
-    latest: Traffic,
+struct FrontendHistory {
+    latest: FrontendCounters,
     /// The requests that no rule has denied.
-    requests: Series,
+    requests: RequestSeries,
     /// All clients, also those that a rule has denied.
-    clients: Series,
+    clients: RequestSeries,
     /// All clients since HAProxy has lost its last server. A rule that denies by `nbsrv` turns them away too.
-    without_servers: Series,
+    without_servers: RequestSeries,
     /// The requests since this member has lost its routes, and kept its connections.
-    kept: Series,
+    on_kept_connections: RequestSeries,
     /// Set from a reload until the frontend has worked in the new process.
-    reload: Option<Reload>,
+    reload: Option<HaproxyReload>,
 }
 
 /// A reload of HAProxy, before which a frontend has worked.
 #[derive(Clone, Copy, Debug)]
-struct Reload {
+struct HaproxyReload {
     at: Time,
     /// Later than `at` if HAProxy was reloaded again before the frontend had worked.
     latest: Time,
@@ -61,14 +61,14 @@ struct Reload {
     errors: u64,
 }
 
-impl Frontend {
-    fn new(latest: Traffic) -> Self {
+impl FrontendHistory {
+    fn new(latest: FrontendCounters) -> Self {
         Self {
             latest,
-            requests: Series::default(),
-            clients: Series::default(),
-            without_servers: Series::default(),
-            kept: Series::default(),
+            requests: RequestSeries::default(),
+            clients: RequestSeries::default(),
+            without_servers: RequestSeries::default(),
+            on_kept_connections: RequestSeries::default(),
             reload: None,
         }
     }
@@ -78,8 +78,12 @@ impl Frontend {
         if let Some(reload) = &mut self.reload {
             reload.latest = now;
         } else if before.answered > before.failed() {
-            self.reload =
-                Some(Reload { at: now, latest: now, answered: before.answered, errors: self.latest.errors });
+            self.reload = Some(HaproxyReload {
+                at: now,
+                latest: now,
+                answered: before.answered,
+                errors: self.latest.errors,
+            });
         }
     }
 
@@ -98,7 +102,7 @@ impl Frontend {
     /// delay the answers.
     fn is_broken_by_reload(&self, now: Time) -> bool {
         let Some(reload) = self.reload else { return false };
-        let Some(tally) = self.requests.has_failed_for(REJECTION_SPAN, now) else { return false };
+        let Some(tally) = self.requests.tally_if_failing_for(REJECTION_SPAN, now) else { return false };
         let failing_for =
             self.requests.failures.map_or(Duration::ZERO, |(streak, _)| now.since(streak.first));
         let usual = reload.answered.saturating_mul(failing_for.as_secs()) / REJECTION_MEMORY.as_secs();
@@ -108,20 +112,21 @@ impl Frontend {
 }
 
 #[derive(Debug, Default)]
-struct Series {
-    recent: Recent<Tally>,
+struct RequestSeries {
+    recent: CounterWindow<RequestTally>,
     /// Set while most clients fail, with the clients since that began.
-    failures: Option<(Streak, Tally)>,
+    failures: Option<(FailureStreak, RequestTally)>,
 }
 
-impl Series {
-    fn add(&mut self, now: Time, tally: Tally) {
+impl RequestSeries {
+    fn add(&mut self, now: Time, tally: RequestTally) {
         self.recent.forget_old(now);
-        if tally == Tally::default() {
+        if tally == RequestTally::default() {
             return;
         }
         self.recent.push(now, tally);
-        let (mut streak, so_far) = self.failures(now).unwrap_or((Streak::begin(now), Tally::default()));
+        let (mut streak, so_far) =
+            self.failures(now).unwrap_or((FailureStreak::begin(now), RequestTally::default()));
         if tally.failed() > 0 {
             streak.count_failure(now);
         }
@@ -129,12 +134,12 @@ impl Series {
             self.within(RECOVERY_WINDOW, now).mostly_fails().then_some((streak, so_far.plus(tally)));
     }
 
-    fn within(&self, window: Duration, now: Time) -> Tally {
-        self.recent.within(window, now).fold(Tally::default(), Tally::plus)
+    fn within(&self, window: Duration, now: Time) -> RequestTally {
+        self.recent.within(window, now).fold(RequestTally::default(), RequestTally::plus)
     }
 
-    fn failures(&self, now: Time) -> Option<(Streak, Tally)> {
-        self.failures.filter(|(streak, _)| streak.goes_on(now))
+    fn failures(&self, now: Time) -> Option<(FailureStreak, RequestTally)> {
+        self.failures.filter(|(streak, _)| streak.is_ongoing(now))
     }
 
     /// The beginning of the readings in which most clients have failed, if those go on without a gap.
@@ -150,42 +155,44 @@ impl Series {
     }
 
     /// Returns the clients so far, if most of them have been failing for `span`.
-    fn has_failed_for(&self, span: Duration, now: Time) -> Option<Tally> {
+    fn tally_if_failing_for(&self, span: Duration, now: Time) -> Option<RequestTally> {
         let (streak, tally) = self.failures(now)?;
         streak.has_lasted(span).then_some(tally)
     }
 }
 
-impl Answers {
-    pub(crate) fn on_checkup(&mut self, now: Time, checkup: &Checkup, has_kept_connections: bool) {
+impl FrontendResponses {
+    pub(crate) fn on_checkup(&mut self, now: Time, checkup: &HealthSummary, has_kept_connections: bool) {
         let is_reloaded = std::mem::replace(&mut self.process, checkup.process) != checkup.process;
         let (is_first, mut before) = (self.frontends.is_none(), self.frontends.take().unwrap_or_default());
         let Some(down) = &checkup.proxies_down else { return };
         let frontends = self.frontends.insert(BTreeMap::new());
         for (name, &latest) in &down.traffic {
             // The totals outlast a restart of HAProxy.
-            let start = if is_first { latest } else { Traffic::default() };
-            let mut frontend = before.remove(name).unwrap_or_else(|| Frontend::new(start));
+            let start = if is_first { latest } else { FrontendCounters::default() };
+            let mut frontend = before.remove(name).unwrap_or_else(|| FrontendHistory::new(start));
             if is_reloaded {
                 frontend.on_reload(now);
             }
-            let Traffic { requests, answered, denied, .. } = latest.since(frontend.latest);
+            let FrontendCounters { requests, answered, denied, .. } = latest.since(frontend.latest);
             frontend.latest = latest;
-            frontend.requests.add(now, Tally { asked: requests, answered });
-            frontend.clients.add(now, Tally { asked: requests.saturating_add(denied), answered });
+            frontend.requests.add(now, RequestTally { total: requests, answered });
+            frontend.clients.add(now, RequestTally { total: requests.saturating_add(denied), answered });
             frontend.follow_reload(now);
             if has_kept_connections {
-                frontend.kept.add(now, Tally { asked: requests, answered });
+                frontend.on_kept_connections.add(now, RequestTally { total: requests, answered });
             } else {
-                frontend.kept = Series::default();
+                frontend.on_kept_connections = RequestSeries::default();
             }
             if down.are_all_servers_down {
                 // A client that follows a redirect and then fails has had an answer too, so each failure cancels one.
                 let followed = answered.min(requests.saturating_sub(answered));
                 let asked = requests.saturating_add(denied) - followed;
-                frontend.without_servers.add(now, Tally { asked, answered: answered - followed });
+                frontend
+                    .without_servers
+                    .add(now, RequestTally { total: asked, answered: answered - followed });
             } else {
-                frontend.without_servers = Series::default();
+                frontend.without_servers = RequestSeries::default();
             }
             frontends.insert(name.clone(), frontend);
         }
@@ -194,7 +201,7 @@ impl Answers {
 
 /// What the clients of an HAProxy get that has no server up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WithoutServers {
+pub enum NoServerOutcome {
     /// HAProxy answers them itself, for example with a redirect.
     Answered,
     TurnedAway,
@@ -204,28 +211,30 @@ pub enum WithoutServers {
 
 impl Engine {
     pub(crate) fn has_kept_connections(&self) -> bool {
-        self.relay_status(self.now, &self.settings.me).remaining.is_some() && !self.is_assignee()
+        self.relay_status(self.now, &self.settings.me).remaining_connections.is_some() && !self.is_assignee()
     }
 
     /// Returns true if most HTTP requests keep failing on the connections that this member has kept as a former owner.
     pub(crate) fn fails_kept_connections(&self) -> bool {
         let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
-        let mut failures =
-            http.filter_map(|(_, frontend)| frontend.kept.has_failed_for(REJECTION_SPAN, self.now));
+        let mut failures = http.filter_map(|(_, frontend)| {
+            frontend.on_kept_connections.tally_if_failing_for(REJECTION_SPAN, self.now)
+        });
         self.has_kept_connections() && failures.any(|tally| tally.failed() >= SUSPICIOUS_FAILURES)
     }
 
     /// Returns true if most clients of a service frontend keep failing, or keep being denied by a rule.
     pub(crate) fn turns_most_clients_away(&self) -> bool {
         let mut frontends = self.service_frontends();
-        frontends.any(|(_, frontend)| frontend.clients.has_failed_for(REJECTION_SPAN, self.now).is_some())
+        frontends
+            .any(|(_, frontend)| frontend.clients.tally_if_failing_for(REJECTION_SPAN, self.now).is_some())
     }
 
     /// Since when most requests to a service frontend have kept failing, or the other members have missed a port. Both show
     /// seconds before a verdict does, so this dates an outage.
     pub fn failing_since(&self) -> Option<Time> {
         let requests = self.service_frontends().filter_map(|(_, of)| of.requests.failing_since(self.now));
-        requests.chain(self.reachability.closed_since()).min()
+        requests.chain(self.port_reachability.closed_since()).min()
     }
 
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
@@ -247,44 +256,44 @@ impl Engine {
     }
 
     fn is_known_service_frontend(&self, name: &str) -> bool {
-        self.settings.tunable.required_backends.contains(name)
+        self.settings.reloadable.required_backends.contains(name)
             || self.contacts.view().service_frontends.as_ref().is_some_and(|all| all.contains(name))
     }
 
-    fn service_frontends(&self) -> impl Iterator<Item = (&String, &Frontend)> {
-        self.answers.frontends.iter().flatten().filter(|(name, _)| self.is_service_frontend(name))
+    fn service_frontends(&self) -> impl Iterator<Item = (&String, &FrontendHistory)> {
+        self.frontend_responses.frontends.iter().flatten().filter(|(name, _)| self.is_service_frontend(name))
     }
 
     /// The service's frontends on which most HTTP requests keep getting a 5xx or no response, with the counts since that began.
-    pub(crate) fn failing_frontends(&self) -> impl Iterator<Item = (&String, Tally)> {
+    pub(crate) fn failing_frontends(&self) -> impl Iterator<Item = (&String, RequestTally)> {
         let http = self.service_frontends().filter(|(_, frontend)| frontend.latest.is_http);
         let failing = http.filter_map(|(name, frontend)| {
-            Some((name, frontend.requests.has_failed_for(SUSPICION_SPAN, self.now)?))
+            Some((name, frontend.requests.tally_if_failing_for(SUSPICION_SPAN, self.now)?))
         });
         let all: BTreeMap<_, _> = self.rejections.doubtful_dispatchers(self.now).chain(failing).collect();
         all.into_iter().filter(|(_, tally)| tally.failed() >= SUSPICIOUS_FAILURES)
     }
 
     /// Returns `None` while a server is up.
-    pub(crate) fn without_servers(&self) -> Option<WithoutServers> {
-        self.checkup.proxies_down.as_ref().filter(|down| down.are_all_servers_down)?;
+    pub(crate) fn no_server_outcome(&self) -> Option<NoServerOutcome> {
+        self.health_summary.proxies_down.as_ref().filter(|down| down.are_all_servers_down)?;
         let frontends = || self.service_frontends().map(|(_, frontend)| frontend);
-        if frontends().any(|of| of.without_servers.has_failed_for(REJECTION_SPAN, self.now).is_some()) {
-            return Some(WithoutServers::TurnedAway);
+        if frontends().any(|of| of.without_servers.tally_if_failing_for(REJECTION_SPAN, self.now).is_some()) {
+            return Some(NoServerOutcome::TurnedAway);
         }
         // A page of statistics is answered too, so only a frontend that is known to serve clients can vouch for them.
-        let vouches = |(name, frontend): (&String, &Frontend)| {
+        let vouches = |(name, frontend): (&String, &FrontendHistory)| {
             self.is_known_service_frontend(name)
                 && frontend.without_servers.within(REJECTION_MEMORY, self.now).answered > 0
         };
         // A monitor's answers may outnumber the clients that fail.
-        let is_sound = |frontend: &Frontend| {
+        let is_sound = |frontend: &FrontendHistory| {
             let tally = frontend.requests.within(REJECTION_MEMORY, self.now);
             tally.failed() <= tally.answered / ANSWERS_PER_FAILURE
                 && frontend.without_servers.failures(self.now).is_none()
         };
         let is_answered = self.service_frontends().any(vouches) && frontends().all(is_sound);
-        Some(if is_answered { WithoutServers::Answered } else { WithoutServers::Unknown })
+        Some(if is_answered { NoServerOutcome::Answered } else { NoServerOutcome::Unknown })
     }
 }
 
@@ -294,11 +303,11 @@ mod tests {
 
     /// Adds the clients of each second. Returns the seconds in which the series is suspicious.
     fn suspicious(seconds: u64, clients: impl Fn(u64) -> (u64, u64)) -> Vec<u64> {
-        let mut series = Series::default();
+        let mut series = RequestSeries::default();
         let is_suspicious = |second: &u64| {
             let (now, (asked, answered)) = (Time::from_millis(second * 1000), clients(*second));
-            series.add(now, Tally { asked, answered });
-            series.has_failed_for(SUSPICION_SPAN, now).is_some()
+            series.add(now, RequestTally { total: asked, answered });
+            series.tally_if_failing_for(SUSPICION_SPAN, now).is_some()
         };
         (0..seconds).filter(is_suspicious).collect()
     }
@@ -322,19 +331,25 @@ mod tests {
     fn is_broken(until: u64, clients: impl Fn(u64) -> (u64, u64)) -> bool {
         is_broken_with(until, |second| {
             let (requests, answered) = clients(second);
-            Traffic { requests, answered, errors: requests - answered, ..Traffic::default() }
+            FrontendCounters {
+                requests,
+                answered,
+                errors: requests - answered,
+                ..FrontendCounters::default()
+            }
         })
     }
 
-    fn is_broken_with(until: u64, traffic: impl Fn(u64) -> Traffic) -> bool {
-        let (mut answers, mut total) = (Answers::default(), Traffic { is_http: true, ..Traffic::default() });
+    fn is_broken_with(until: u64, traffic: impl Fn(u64) -> FrontendCounters) -> bool {
+        let (mut answers, mut total) =
+            (FrontendResponses::default(), FrontendCounters { is_http: true, ..FrontendCounters::default() });
         for second in 0..=until {
             total = total.plus(traffic(second));
             let traffic = [("web".to_owned(), total)].into();
-            let checkup = Checkup {
-                proxies_down: Some(vipd_model::ProxiesDown { traffic, ..Default::default() }),
+            let checkup = HealthSummary {
+                proxies_down: Some(vipd_model::ProxyStates { traffic, ..Default::default() }),
                 process: Some(u32::from(second >= 30)),
-                ..Checkup::default()
+                ..HealthSummary::default()
             };
             answers.on_checkup(Time::from_millis(second * 1000), &checkup, false);
         }
@@ -350,17 +365,20 @@ mod tests {
         assert!(!is_broken(60, |second| (if second < 30 { 1 } else { 9 }, 1)), "a scanner joins the clients");
         let at_night = |second| if second < 100 { (4, 4) } else { (1, 0) };
         assert!(!is_broken(200, at_night), "a scanner after the clients");
-        let long_polls =
-            |second| Traffic { requests: 4, answered: if second < 30 { 4 } else { 0 }, ..Traffic::default() };
+        let long_polls = |second| FrontendCounters {
+            requests: 4,
+            answered: if second < 30 { 4 } else { 0 },
+            ..FrontendCounters::default()
+        };
         assert!(!is_broken_with(60, long_polls), "the old process has the answers that are due");
     }
 
     #[test]
     fn only_unbroken_failures_date_an_outage() {
         let failing_since = |readings: &[(u64, u64)]| {
-            let mut series = Series::default();
+            let mut series = RequestSeries::default();
             for &(second, answered) in readings {
-                series.add(Time::from_millis(second * 1000), Tally { asked: 4, answered });
+                series.add(Time::from_millis(second * 1000), RequestTally { total: 4, answered });
             }
             series.failing_since(Time::from_millis(14_000))
         };

@@ -1,14 +1,14 @@
 //! Notices that every request to a backend fails, however rarely one comes.
 
 use crate::decide::timing::{OPEN_REQUEST_SPAN, QUIET_SERIES_MEMORY, SUSPICION_SPAN};
-use vipd_model::{Counters, Time};
+use vipd_model::{BackendCounters, Time};
 
 /// A stray request and its retry make only two.
 const FAILURES_MIN: u64 = 3;
 
 /// The requests to one backend that have failed in a row.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FailureSeries {
+pub(crate) struct BackendFailureSeries {
     first: Time,
     latest: Time,
     failed: u64,
@@ -18,13 +18,13 @@ pub(crate) struct FailureSeries {
     open_since: Option<Time>,
 }
 
-impl FailureSeries {
+impl BackendFailureSeries {
     /// Returns the series after a reading in which the counters have grown by `growth`.
-    pub(crate) fn next(before: Option<Self>, now: Time, growth: Counters) -> Option<Self> {
+    pub(crate) fn next(before: Option<Self>, now: Time, growth: BackendCounters) -> Option<Self> {
         if growth.answered > 0 {
             return None;
         }
-        let Some(series) = before.filter(|series| series.lasts(now)) else {
+        let Some(series) = before.filter(|series| series.is_ongoing(now)) else {
             let first = Self { first: now, latest: now, failed: growth.failed, open: 0, open_since: None };
             return (growth.failed > 0).then_some(first);
         };
@@ -40,14 +40,14 @@ impl FailureSeries {
         })
     }
 
-    fn lasts(self, now: Time) -> bool {
+    fn is_ongoing(self, now: Time) -> bool {
         now.since(self.latest) < QUIET_SERIES_MEMORY
     }
 
     /// A short series at a busy backend is a deployment.
     pub(crate) fn is_suspicious(self, now: Time) -> bool {
         let may_succeed = self.open_since.is_some_and(|since| now.since(since) >= OPEN_REQUEST_SPAN);
-        self.lasts(now)
+        self.is_ongoing(now)
             && !may_succeed
             && self.failed >= FAILURES_MIN
             && now.since(self.first) >= SUSPICION_SPAN
@@ -65,14 +65,14 @@ mod tests {
         for second in 0..1_000 {
             let fate = requests.as_bytes().get(second as usize / 20);
             let ends_as = |letter| u64::from(second % 20 == 3 && fate == Some(&letter));
-            let growth = Counters {
+            let growth = BackendCounters {
                 requests: u64::from(second % 20 == 0 && fate.is_some()),
                 failed: ends_as(b'f'),
                 answered: ends_as(b'a'),
-                ..Counters::default()
+                ..BackendCounters::default()
             };
             let now = Time::from_millis(second * 1_000);
-            series = FailureSeries::next(series, now, growth);
+            series = BackendFailureSeries::next(series, now, growth);
             seconds.extend(series.is_some_and(|series| series.is_suspicious(now)).then_some(second));
         }
         seconds.first().copied().zip(seconds.last().copied())
@@ -91,8 +91,8 @@ mod tests {
         let mut series = None;
         for second in 0..=170 {
             let (requests, failed) = (u64::from(second % 60 == 0), u64::from(second % 60 == 50));
-            let growth = Counters { requests, failed, ..Counters::default() };
-            series = FailureSeries::next(series, Time::from_millis(second * 1_000), growth);
+            let growth = BackendCounters { requests, failed, ..BackendCounters::default() };
+            series = BackendFailureSeries::next(series, Time::from_millis(second * 1_000), growth);
         }
         assert!(series.unwrap().is_suspicious(Time::from_millis(170_000)));
     }

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use super::what_if::resume;
-use crate::decide::choice::place::reasons::PAUSED;
-use crate::decide::{Engine, Stage, Staying};
-use vipd_model::{Name, Resource, Time};
+use crate::decide::choice::place::reasons::PAUSED_REASON;
+use crate::decide::{Engine, OwnershipStage, StayingClients};
+use vipd_model::{Name, RouteResource, Time};
 
 impl Engine {
-    /// Like [`Self::staying`], but also covers the returns during a pause, and a leader that must not own the VIP.
-    pub fn held_moves(&self, now: Time) -> Vec<Staying> {
-        if let (Stage::Claiming(_), Some(objections)) = (&self.stage, self.nobody_may_own()) {
+    /// Like [`Self::staying_clients`], but also covers the returns during a pause, and a leader that must not own the VIP.
+    pub fn held_moves(&self, now: Time) -> Vec<StayingClients> {
+        if let (OwnershipStage::Claiming(_), Some(objections)) = (&self.stage, self.why_nobody_may_own()) {
             let on = self.ledger.owner().unwrap_or(&self.settings.me);
-            return vec![held(on, objections, "no member is allowed to own the VIP")];
+            return vec![staying_on(on, objections, "no member is allowed to own the VIP")];
         }
-        let mut all = self.staying(now);
+        let mut all = self.staying_clients(now);
         if self.ledger.paused.is_some() {
             let is_vip_listed = all.iter().any(|clients| clients.resources.is_empty());
             let resources = self.paused_resources(&all);
@@ -27,14 +27,14 @@ impl Engine {
     }
 
     /// A pause takes away the motive for a return, so this asks what the choice would want without the pause.
-    fn paused_vip(&self) -> Option<Staying> {
+    fn paused_vip(&self) -> Option<StayingClients> {
         let motive = self.after_order(resume, |facts, owning| {
-            facts.vip_motive(&facts.decide_as_owner(&Self::owner_state(owning, Vec::new())))
+            facts.vip_motive(&facts.decide_as_owner(&Self::owner_observations(owning, Vec::new())))
         })??;
-        self.do_clients_follow_owner().then(|| held(&self.settings.me, motive, PAUSED))
+        self.do_clients_follow_owner().then(|| staying_on(&self.settings.me, motive, PAUSED_REASON))
     }
 
-    fn paused_resources(&self, listed: &[Staying]) -> Vec<Staying> {
+    fn paused_resources(&self, listed: &[StayingClients]) -> Vec<StayingClients> {
         let Some((next, anyway)) = self.assignment_after(resume).zip(self.assignment_after(|_| {})) else {
             return Vec::new();
         };
@@ -45,17 +45,23 @@ impl Engine {
             .iter()
             .flat_map(|held| held.resources.iter().map(|resource| (resource, &held.motive)));
         let is_listed =
-            |resource: &Resource| listed.iter().any(|clients| clients.resources.contains(resource));
-        let mut all: BTreeMap<&Name, Staying> = BTreeMap::new();
+            |resource: &RouteResource| listed.iter().any(|clients| clients.resources.contains(resource));
+        let mut all: BTreeMap<&Name, StayingClients> = BTreeMap::new();
         for (resource, motive) in moving.chain(waiting).filter(|(resource, _)| !is_listed(resource)) {
             let Some(on) = self.ledger.assignment.assignees.get(resource) else { continue };
-            let clients = all.entry(on).or_insert_with(|| held(on, motive.clone(), PAUSED));
+            let clients = all.entry(on).or_insert_with(|| staying_on(on, motive.clone(), PAUSED_REASON));
             clients.resources.push(resource.clone());
         }
         all.into_values().collect()
     }
 }
 
-fn held(on: &Name, motive: String, why: &str) -> Staying {
-    Staying { on: on.clone(), resources: Vec::new(), motive, why: why.to_owned(), has_own_problem: true }
+fn staying_on(on: &Name, motive: String, why: &str) -> StayingClients {
+    StayingClients {
+        member: on.clone(),
+        resources: Vec::new(),
+        motive,
+        why: why.to_owned(),
+        is_reported_elsewhere: true,
+    }
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use crate::decide::Engine;
 use crate::decide::timing::{RELOAD_PAUSE, RELOADING_LIMIT, UNKNOWN_SPREAD};
-use vipd_model::{Checkup, Time};
+use vipd_model::{HealthSummary, Time};
 
 #[derive(Debug, Default)]
-pub(crate) struct NewProcess {
+pub(crate) struct NewHaproxyProcess {
     id: Option<u32>,
-    wait: Option<Wait>,
+    wait: Option<FirstChecksWait>,
 }
 
 /// A time in which one process after another has been waiting for its checks.
 #[derive(Clone, Copy, Debug)]
-struct Wait {
+struct FirstChecksWait {
     first: Time,
     latest: Time,
     /// How many processes have started during the wait.
@@ -24,13 +24,13 @@ struct Wait {
 /// An operator does not reload this often within one wait.
 const RELOADS_BY_HAND: u32 = 3;
 
-impl NewProcess {
+impl NewHaproxyProcess {
     /// `was_waiting` says whether the previous checkup still lacked the first checks.
-    pub(crate) fn on_checkup(&mut self, now: Time, checkup: &Checkup, was_waiting: bool) {
+    pub(crate) fn on_checkup(&mut self, now: Time, checkup: &HealthSummary, was_waiting: bool) {
         self.wait = match self.wait {
-            Some(wait) if was_waiting => Some(Wait { latest: now, ..wait }),
+            Some(wait) if was_waiting => Some(FirstChecksWait { latest: now, ..wait }),
             Some(wait) if now.since(wait.latest) < RELOAD_PAUSE => Some(wait),
-            None if was_waiting => Some(Wait { first: now, latest: now, reloads: 0 }),
+            None if was_waiting => Some(FirstChecksWait { first: now, latest: now, reloads: 0 }),
             Some(_) | None => None,
         };
         if checkup.process != self.id {
@@ -50,15 +50,15 @@ impl NewProcess {
 
 impl Engine {
     pub(crate) fn lacks_first_checks(&self) -> bool {
-        self.unchecked_backend().is_some() || self.checkup.is_reading_outdated
+        self.unchecked_backend().is_some() || self.health_summary.is_reading_outdated
     }
 
     /// Says what the member is waiting for, if a reload may have broken something that its HAProxy does not show yet.
-    pub(crate) fn wait_for_first_checks(&self) -> Option<String> {
-        if self.health().is_unhealthy() || self.new_process.keeps_reloading(self.now) {
+    pub(crate) fn why_awaiting_first_checks(&self) -> Option<String> {
+        if self.health().is_unhealthy() || self.new_haproxy_process.keeps_reloading(self.now) {
             return None;
         }
-        if self.checkup.is_reading_outdated {
+        if self.health_summary.is_reading_outdated {
             return Some("it has not read the state of the new HAProxy process yet".to_owned());
         }
         let backend = self.unchecked_backend()?;
@@ -66,14 +66,14 @@ impl Engine {
     }
 
     fn unchecked_backend(&self) -> Option<&String> {
-        let backends = &self.checkup.proxies_down.as_ref()?.backends;
+        let backends = &self.health_summary.proxies_down.as_ref()?.backends;
         let is_pending =
-            |(name, idle_at): &(&String, &Option<Duration>)| **idle_at < Some(self.first_check(name));
+            |(name, idle_at): &(&String, &Option<Duration>)| **idle_at < Some(self.first_check_delay(name));
         backends.unchecked.first().or_else(|| Some(backends.restored.iter().find(is_pending)?.0))
     }
 
     /// How soon a new process begins to check the servers of `backend`.
-    fn first_check(&self, backend: &str) -> Duration {
+    fn first_check_delay(&self, backend: &str) -> Duration {
         let known = self.contacts.view().check_intervals.first_check.get(backend);
         known.copied().unwrap_or(UNKNOWN_SPREAD.saturating_mul(2))
     }

@@ -1,9 +1,9 @@
 //! Asks the choice what it would do after an operator's order, without giving that order.
 
-use crate::decide::choice::Facts;
+use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::place::next_assignees::NextAssignees;
-use crate::decide::lead::owning::Owning;
-use crate::decide::{Engine, Stage};
+use crate::decide::lead::owning::OwningStage;
+use crate::decide::{Engine, OwnershipStage};
 use crate::ledger::Ledger;
 
 pub(crate) fn resume(ledger: &mut Ledger) {
@@ -15,12 +15,12 @@ impl Engine {
     pub(crate) fn after_order<T>(
         &self,
         order: impl FnOnce(&mut Ledger),
-        ask: impl FnOnce(&Facts<'_>, &Owning) -> T,
+        ask: impl FnOnce(&PlacementFacts<'_>, &OwningStage) -> T,
     ) -> Option<T> {
-        let Stage::Owning(owning) = &self.stage else { return None };
+        let OwnershipStage::Owning(owning) = &self.stage else { return None };
         let mut ledger = Ledger::clone(&self.ledger);
         order(&mut ledger);
-        let mut facts = Facts { ledger: &ledger, ..self.facts() };
+        let mut facts = PlacementFacts { ledger: &ledger, ..self.facts() };
         for member in facts.members.others.iter_mut().chain([&mut facts.members.local]) {
             member.is_drained = ledger.drained.contains(member.name());
         }
@@ -30,7 +30,7 @@ impl Engine {
     pub(crate) fn assignment_after(&self, order: impl FnOnce(&mut Ledger)) -> Option<NextAssignees> {
         self.after_order(order, |facts, owning| {
             let standings = self.standings.next(facts, self.lease_deadline());
-            self.review(facts, &standings, owning, &facts.possible_assignees(&standings)).next
+            self.compute_assignment(facts, &standings, owning, &facts.possible_assignees(&standings)).next
         })
     }
 }

@@ -6,7 +6,7 @@ use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Term, Time};
 
 /// The local member, at the moment at which it wants to act as the owner.
-pub struct Leader {
+pub struct LocalLeader {
     pub now: Time,
     pub term: Term,
     /// The newest claim in the ledger, if this member has made it.
@@ -15,17 +15,17 @@ pub struct Leader {
     pub margin: Duration,
     pub is_handing_over: bool,
     /// True if the member has triggered a transfer in `term`. That has released the promises on which its lease rests.
-    pub is_term_spent: bool,
+    pub has_triggered_transfer: bool,
 }
 
-impl Leader {
+impl LocalLeader {
     /// Returns the deadline of a permit for the claim `epoch`, or `None` if the leader may not have one.
-    pub fn may_own(&self, epoch: Epoch) -> Option<Time> {
+    pub fn permit_deadline(&self, epoch: Epoch) -> Option<Time> {
         let has_claim = self.own_claim == Some((self.term, epoch)) || mutant::on(Mutant::NewestClaim);
         let has_given_up = if self.is_handing_over {
             !mutant::on(Mutant::ClosedBeforeTransfer)
         } else {
-            self.is_term_spent && !mutant::on(Mutant::SpentTerm)
+            self.has_triggered_transfer && !mutant::on(Mutant::SpentTerm)
         };
         self.lease_end.filter(|end| has_claim && !has_given_up && self.now + self.margin < *end)
     }

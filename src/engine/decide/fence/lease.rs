@@ -16,9 +16,9 @@ use vipd_model::{Incarnation, Term, Time};
 pub struct Lease {
     term: Term,
     since: Time,
-    until: BTreeMap<Incarnation, Time>,
+    promise_ends: BTreeMap<Incarnation, Time>,
     /// For each member, the send time of the latest append that it has acknowledged.
-    acknowledged: BTreeMap<Incarnation, Time>,
+    last_acknowledged: BTreeMap<Incarnation, Time>,
 }
 
 impl Lease {
@@ -33,8 +33,8 @@ impl Lease {
     }
 
     /// Returns the send time of the latest append that `from` has acknowledged.
-    pub fn acknowledged(&self, from: Incarnation) -> Option<Time> {
-        self.acknowledged.get(&from).copied()
+    pub fn last_acknowledged(&self, from: Incarnation) -> Option<Time> {
+        self.last_acknowledged.get(&from).copied()
     }
 
     /// Records that voter `from` has acknowledged an append in `term`, with a promise that lasts for `granted`. `sent`
@@ -45,9 +45,9 @@ impl Lease {
         }
         let counted = if mutant::on(Mutant::Drift) { granted } else { granted.mul_f64(0.99) };
         let until = sent + counted;
-        let newest = self.acknowledged.entry(from).or_insert(sent);
+        let newest = self.last_acknowledged.entry(from).or_insert(sent);
         *newest = sent.max(*newest);
-        let best = self.until.entry(from).or_insert(until);
+        let best = self.promise_ends.entry(from).or_insert(until);
         *best = until.max(*best);
     }
 
@@ -67,7 +67,7 @@ impl Lease {
     fn deadline_in(&self, me: Incarnation, voters: &BTreeSet<Incarnation>) -> Option<Time> {
         let mut ends: Vec<Time> = voters
             .iter()
-            .filter_map(|v| if *v == me { Some(Time::MAX) } else { self.until.get(v).copied() })
+            .filter_map(|v| if *v == me { Some(Time::MAX) } else { self.promise_ends.get(v).copied() })
             .collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         let quorum = voters.len() / 2 + 1;

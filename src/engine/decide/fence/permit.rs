@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::Fenced;
+use vipd_model::route::FencingReason;
 use vipd_model::{Epoch, Term, Time};
 
 /// Proof that this member may act as the owner. When the permit was created, the member was the leader of `term` with a
@@ -49,15 +49,15 @@ impl Permit {
 /// write to a socket checks the gate first.
 #[derive(Debug)]
 pub struct Gate {
-    state: Mutex<State>,
+    state: Mutex<GateState>,
     margin: Duration,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    open: Option<Permit>,
+struct GateState {
+    open_permit: Option<Permit>,
     /// The highest term in which this member voted for another member. Permits from earlier terms are rejected.
-    voted: Term,
+    voted_term: Term,
 }
 
 impl Gate {
@@ -66,40 +66,40 @@ impl Gate {
         Self { state: Mutex::default(), margin }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, GateState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the open permit; `None` closes the gate.
     pub fn set(&self, permit: Option<Permit>) {
-        self.state().open = permit;
+        self.state().open_permit = permit;
     }
 
     /// Closes the gate for all terms before `term`. Call this when granting a vote to another member in `term`, before
     /// anyone can learn of the vote.
-    pub fn voted(&self, term: Term) {
+    pub fn on_vote_granted(&self, term: Term) {
         let mut state = self.state();
         if !mutant::on(Mutant::VoteShutsGate) {
-            state.voted = state.voted.max(term);
+            state.voted_term = state.voted_term.max(term);
         }
     }
 
     /// The permit that is open now.
     pub fn current(&self) -> Option<Permit> {
         let state = self.state();
-        state.open.filter(|p| p.term >= state.voted)
+        state.open_permit.filter(|p| p.term >= state.voted_term)
     }
 
     /// Checks that a request made under `permit` may still write to the socket at `now`. The gate must be open for the
     /// same term and claim, and the current lease must last beyond `now + margin`.
-    pub fn check(&self, permit: &Permit, now: Time) -> Result<(), Fenced> {
-        let open = self.current().ok_or(Fenced::Closed)?;
+    pub fn check(&self, permit: &Permit, now: Time) -> Result<(), FencingReason> {
+        let open = self.current().ok_or(FencingReason::Closed)?;
         if (open.term, open.epoch) != (permit.term, permit.epoch) && !mutant::on(Mutant::GateEpoch) {
-            return Err(Fenced::Superseded);
+            return Err(FencingReason::Superseded);
         }
         let margin = if mutant::on(Mutant::Margin) { Duration::ZERO } else { self.margin };
         if now + margin >= open.deadline {
-            return Err(Fenced::LeaseOver);
+            return Err(FencingReason::LeaseOver);
         }
         Ok(())
     }

@@ -16,38 +16,38 @@ pub struct Promise {
     term: Term,
     until: Time,
     /// The newest term in which this member voted, for itself or for another.
-    voted: Term,
+    voted_term: Term,
     /// The latest term whose leader has started a transfer. Acknowledging that leader's appends no longer creates a
     /// promise.
-    freed: Term,
+    transferring_term: Term,
     /// The term whose leader has died, and when this member noticed.
-    ended: Option<(Term, Time)>,
+    leader_death: Option<(Term, Time)>,
     /// The term whose leader this member mistakenly considered dead. Further signs that this leader has died are
     /// ignored.
-    wrong: Term,
+    mistaken_death_term: Term,
 }
 
 /// What a member makes of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Hearing {
-    Heard,
+pub enum AppendDecision {
+    Accept,
     /// Ignore the append: its leader is dead, as far as this member knows.
-    Ended,
+    IgnoreDeadLeader,
     /// The leader was believed dead, but is alive.
-    Lives,
+    LeaderIsAlive,
 }
 
 impl Promise {
     /// Decides whether an append of `term` may be accepted at `now`.
-    pub fn hear(&mut self, term: Term, now: Time) -> Hearing {
-        match self.ended {
-            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => Hearing::Heard,
-            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => Hearing::Ended,
+    pub fn on_append(&mut self, term: Term, now: Time) -> AppendDecision {
+        match self.leader_death {
+            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => AppendDecision::Accept,
+            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => AppendDecision::IgnoreDeadLeader,
             Some((ended, _)) => {
-                (self.ended, self.wrong) = (None, ended);
-                Hearing::Lives
+                (self.leader_death, self.mistaken_death_term) = (None, ended);
+                AppendDecision::LeaderIsAlive
             }
-            None => Hearing::Heard,
+            None => AppendDecision::Accept,
         }
     }
 
@@ -56,17 +56,17 @@ impl Promise {
     /// Returns false if the append must not be acknowledged. That is the case if this member has meanwhile voted in a
     /// later term, or has seen the leader of `term` die.
     pub fn acknowledge(&mut self, term: Term, until: Time) -> bool {
-        if self.voted > term {
+        if self.voted_term > term {
             return false;
         }
         let hears = mutant::on(Mutant::DeafToTheDead) || mutant::on(Mutant::NoAckToTheDead);
-        if self.ended.is_some_and(|(ended, _)| ended == term) && !hears {
+        if self.leader_death.is_some_and(|(ended, _)| ended == term) && !hears {
             return false;
         }
         if term > self.term {
             (self.term, self.until) = (term, Time::default());
         }
-        if term == self.term && term != self.freed {
+        if term == self.term && term != self.transferring_term {
             self.until = self.until.max(until);
         }
         true
@@ -77,22 +77,22 @@ impl Promise {
     pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
         let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
         let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
-        has_expired || (self.ended_term(now) == self.term && they_saw_end)
+        has_expired || (self.dead_leader_term(now) == self.term && they_saw_end)
     }
 
     /// Whether this member may ask for votes at `now`.
-    pub fn may_ask(&self, now: Time) -> bool {
-        self.may_vote(now, self.ended_term(now))
+    pub fn may_campaign(&self, now: Time) -> bool {
+        self.may_vote(now, self.dead_leader_term(now))
     }
 
     /// Notes that this member has voted in `term`.
-    pub fn vote(&mut self, term: Term) {
-        self.voted = self.voted.max(term);
+    pub fn record_vote(&mut self, term: Term) {
+        self.voted_term = self.voted_term.max(term);
     }
 
     /// Releases the promise to the leader of `term`, because that leader is transferring its leadership.
     pub fn release(&mut self, term: Term) {
-        self.freed = self.freed.max(term);
+        self.transferring_term = self.transferring_term.max(term);
         if self.term == term {
             self.until = Time::default();
         }
@@ -100,25 +100,27 @@ impl Promise {
 
     /// Records that the leader of `term` has died. Returns false and does nothing if this member does not follow that
     /// leader, or has already declared it dead once.
-    pub fn see_end(&mut self, term: Term, now: Time) -> bool {
-        let follows = term == self.term && self.voted <= term && !self.knows_end_of(term);
+    pub fn record_leader_death(&mut self, term: Term, now: Time) -> bool {
+        let follows = term == self.term && self.voted_term <= term && !self.has_declared_dead(term);
         if follows {
-            self.ended = Some((term, now));
+            self.leader_death = Some((term, now));
         }
         follows
     }
 
     /// Returns true if this member has already concluded, rightly or wrongly, that the leader of `term` is dead. A
     /// lifeline to that leader would then provide no new information.
-    pub fn knows_end_of(&self, term: Term) -> bool {
-        self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
+    pub fn has_declared_dead(&self, term: Term) -> bool {
+        self.leader_death.is_some_and(|(ended, _)| ended == term) || term == self.mistaken_death_term
     }
 
     /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. After that
     /// period the death is ignored, because the lack of a new leader suggests that this member was mistaken. If the
     /// leader really is dead, the other members' promises expire anyway.
-    pub fn ended_term(&self, now: Time) -> Term {
-        self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
+    pub fn dead_leader_term(&self, now: Time) -> Term {
+        self.leader_death
+            .filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD)
+            .map_or(Term(0), |(term, _)| term)
     }
 }
 
@@ -144,8 +146,8 @@ mod tests {
     #[test]
     fn a_promise_binds_until_it_expires() {
         let mut p = bound();
-        assert!(!p.may_vote(ms(199), NONE) && !p.may_ask(ms(199)));
-        assert!(p.may_vote(ms(200), NONE) && p.may_ask(ms(200)));
+        assert!(!p.may_vote(ms(199), NONE) && !p.may_campaign(ms(199)));
+        assert!(p.may_vote(ms(200), NONE) && p.may_campaign(ms(200)));
         assert!(p.acknowledge(T, ms(250)));
         assert!(p.acknowledge(T, ms(240)), "an older append does not shorten the promise");
         assert!(!p.may_vote(ms(249), NONE));
@@ -157,49 +159,52 @@ mod tests {
     fn a_death_releases_only_if_both_saw_it() {
         let mut p = bound();
         assert!(!p.may_vote(ms(100), T), "the voter has not seen the death");
-        assert!(p.see_end(T, ms(100)));
+        assert!(p.record_leader_death(T, ms(100)));
         assert!(!p.may_vote(ms(100), NONE), "the candidate has not seen the death");
         assert!(!p.may_vote(ms(100), Term(3)), "the candidate saw another leader die");
-        assert!(p.may_vote(ms(100), T) && p.may_ask(ms(100)));
+        assert!(p.may_vote(ms(100), T) && p.may_campaign(ms(100)));
     }
 
     #[test]
     fn a_death_releases_for_one_second_only() {
         let mut p = Promise::default();
         assert!(p.acknowledge(T, ms(5_000)));
-        assert!(p.see_end(T, ms(100)));
-        assert_eq!((p.ended_term(ms(1_099)), p.ended_term(ms(1_100))), (T, NONE));
-        assert!(p.may_vote(ms(1_099), T) && p.may_ask(ms(1_099)));
+        assert!(p.record_leader_death(T, ms(100)));
+        assert_eq!((p.dead_leader_term(ms(1_099)), p.dead_leader_term(ms(1_100))), (T, NONE));
+        assert!(p.may_vote(ms(1_099), T) && p.may_campaign(ms(1_099)));
         assert!(
-            !p.may_vote(ms(1_100), T) && !p.may_ask(ms(1_100)),
+            !p.may_vote(ms(1_100), T) && !p.may_campaign(ms(1_100)),
             "the promise binds again, even without a new append"
         );
-        assert!(!p.see_end(T, ms(2_000)), "a leader is declared dead only once");
+        assert!(!p.record_leader_death(T, ms(2_000)), "a leader is declared dead only once");
     }
 
     #[test]
     fn a_dead_leader_is_ignored_for_a_second() {
         let mut p = bound();
-        p.see_end(T, ms(100));
-        assert_eq!(p.hear(T, ms(1099)), Hearing::Ended);
+        p.record_leader_death(T, ms(100));
+        assert_eq!(p.on_append(T, ms(1099)), AppendDecision::IgnoreDeadLeader);
         assert!(!p.acknowledge(T, ms(300)), "an append in progress is not acknowledged");
-        assert_eq!(p.hear(Term(5), ms(1099)), Hearing::Heard, "another leader is heard");
-        assert_eq!(p.hear(T, ms(1100)), Hearing::Lives);
-        assert_eq!(p.hear(T, ms(1101)), Hearing::Heard);
+        assert_eq!(p.on_append(Term(5), ms(1099)), AppendDecision::Accept, "another leader is heard");
+        assert_eq!(p.on_append(T, ms(1100)), AppendDecision::LeaderIsAlive);
+        assert_eq!(p.on_append(T, ms(1101)), AppendDecision::Accept);
         assert!(p.acknowledge(T, ms(1300)));
         assert!(!p.may_vote(ms(1299), T), "the promise binds again, although Raft's own lease stays off");
-        assert!(!p.see_end(T, ms(1200)), "after one mistake, signs of that leader's death are ignored");
+        assert!(
+            !p.record_leader_death(T, ms(1200)),
+            "after one mistake, signs of that leader's death are ignored"
+        );
         assert!(p.acknowledge(Term(5), ms(1400)));
-        assert!(p.see_end(Term(5), ms(1300)));
+        assert!(p.record_leader_death(Term(5), ms(1300)));
     }
 
     #[test]
     fn a_vote_ends_acknowledgements_of_older_terms() {
         let mut p = bound();
-        p.vote(Term(5));
+        p.record_vote(Term(5));
         assert!(!p.acknowledge(T, ms(300)));
         assert!(p.may_vote(ms(200), NONE));
-        assert!(!p.see_end(T, ms(100)), "the member no longer follows that leader");
+        assert!(!p.record_leader_death(T, ms(100)), "the member no longer follows that leader");
         assert!(p.acknowledge(Term(5), ms(400)));
     }
 
@@ -217,9 +222,9 @@ mod tests {
     #[test]
     fn an_unfollowed_leaders_death_is_ignored() {
         let mut p = Promise::default();
-        assert!(!p.see_end(NONE, ms(0)));
-        assert!(!p.see_end(T, ms(0)));
-        assert!(!bound().see_end(Term(3), ms(0)));
-        assert!(!bound().see_end(Term(5), ms(0)));
+        assert!(!p.record_leader_death(NONE, ms(0)));
+        assert!(!p.record_leader_death(T, ms(0)));
+        assert!(!bound().record_leader_death(Term(3), ms(0)));
+        assert!(!bound().record_leader_death(Term(5), ms(0)));
     }
 }

@@ -10,19 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::decide::timing::{
-    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CLOSE_WAIT, QUORUM_WAIT, READ_LAG, REFRESH_INTERVAL_MAX,
-    REFUSAL_PENALTY, ROUTE_LAG_MAX, on_slewed_clock,
+    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CONNECTION_CLOSE_WAIT, QUORUM_WAIT, READ_LAG,
+    REFRESH_INTERVAL_MAX, REFUSAL_PENALTY, ROUTE_LAG_MAX, on_slewed_clock,
 };
-use crate::decide::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
+use crate::decide::{Effect, Engine, LogNotice, MemberSettings, OwnershipStage, Permit, StepTime};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Epoch, Health, Observed, OnQuorumLoss, Routing, Term, Time, Vip};
+use vipd_model::{Epoch, Health, ObservedRoute, QuorumLossPolicy, RoutingMode, Term, Time, Vip};
 
 /// A member counts as unhealthy once the kernel has refused to add an address this many times in a row. Otherwise the
 /// routes would send clients to a host that lacks the address.
-const REFUSALS: u32 = 3;
+const UNHEALTHY_AFTER_REFUSALS: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Attempt {
+enum AddressOperation {
     Add,
     Remove,
     /// Set a lifetime on the address, so that the kernel removes it when `relay.limit_s` runs out.
@@ -31,20 +31,20 @@ enum Attempt {
 
 /// Tracks the VIPs on this member's interface, and the attempts to add or remove them.
 #[derive(Debug, Default)]
-pub(crate) struct Addresses {
+pub(crate) struct AddressTracker {
     present: BTreeSet<Vip>,
     /// The newest attempt to change each address.
-    attempts: BTreeMap<Vip, Trying>,
-    life: BTreeMap<Vip, Life>,
+    attempts: BTreeMap<Vip, AddressAttempt>,
+    lifetimes: BTreeMap<Vip, AddressLifetime>,
     /// When the kernel lifetimes were last renewed.
-    refreshed: Option<Time>,
+    refreshed_at: Option<Time>,
     /// The last time at which this member needed the addresses for zonal routing.
     last_zonal: Option<Time>,
-    refused: Option<Refused>,
+    refusal: Option<AddressRefusal>,
     /// The reason why IPv6 VIPs cannot be added on this host, if any.
-    blocked: Option<String>,
+    ipv6_problem: Option<String>,
     /// Set while this member has to give up its address, normally because another member owns the VIP.
-    release: Option<Release>,
+    release: Option<AddressRelease>,
     /// The first Raft term that this process saw. Before the restart, this member may have claimed the VIP in that term
     /// or any earlier term.
     first_term: Option<Term>,
@@ -52,50 +52,50 @@ pub(crate) struct Addresses {
 
 /// An attempt to change an address.
 #[derive(Debug)]
-struct Trying {
+struct AddressAttempt {
     /// The earliest time for the next attempt.
-    again: Time,
-    attempt: Attempt,
+    retry_at: Time,
+    operation: AddressOperation,
     /// The number of consecutive attempts that the kernel has refused.
     refusals: u32,
 }
 
 /// Records that the kernel has repeatedly refused to add addresses.
 #[derive(Debug)]
-struct Refused {
+struct AddressRefusal {
     at: Time,
     /// How long after `at` this member counts as unhealthy.
-    lasts: Duration,
+    penalty: Duration,
     why: String,
     vips: BTreeSet<Vip>,
 }
 
 /// Tracks this member's progress in giving up its address after another member has become the owner.
 #[derive(Debug)]
-pub(crate) struct Release {
+pub(crate) struct AddressRelease {
     /// The epoch of the new owner's claim.
     epoch: Option<Epoch>,
     /// When this member learned of the new owner.
     since: Time,
     /// When this member learned that no route leads here any more. `None` as long as a route may still lead here.
-    unrouted: Option<Time>,
+    unrouted_since: Option<Time>,
     had_address: bool,
     /// When this member first suspected that the routes had been pointed here from outside the cluster. From then on it
     /// relies on its own reads instead of the ledger. This lasts until the address is removed, even if the owner
     /// changes.
-    distrust: Option<Time>,
+    distrusts_ledger_since: Option<Time>,
 }
 
-impl Release {
-    fn is_rescue(&self) -> bool {
-        self.distrust.is_some() && self.unrouted.is_none()
+impl AddressRelease {
+    fn is_routed_here_manually(&self) -> bool {
+        self.distrusts_ledger_since.is_some() && self.unrouted_since.is_none()
     }
 }
 
 /// The state of an address's lifetime in the kernel. Only changes made by this process are tracked, so the lifetime is
 /// unknown after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Life {
+enum AddressLifetime {
     /// This process has added the address. Its lifetime is unlimited, or is renewed regularly (`vip.lifetime_s`).
     Lasting,
     /// We have asked the kernel to clear the address's expiry, but we do not check whether that succeeded. To be safe,
@@ -105,8 +105,8 @@ enum Life {
     Limited,
 }
 
-/// The engine state that [`Addresses`] needs for its decisions.
-pub(crate) struct AddressSituation {
+/// The engine state that [`AddressTracker`] needs for its decisions.
+pub(crate) struct AddressInputs {
     goal: AddressGoal,
     /// True if the addresses must not expire, because routes may lead here indefinitely.
     must_last: bool,
@@ -128,11 +128,11 @@ enum AddressGoal {
     Restore(BTreeSet<Vip>),
     /// Like `Keep`, but only until the given time. The addresses are still needed for connections that were opened
     /// before the VIP moved away.
-    Serve(Time),
+    KeepUntil(Time),
     Remove,
 }
 
-impl Addresses {
+impl AddressTracker {
     pub(crate) fn present(&self) -> &BTreeSet<Vip> {
         &self.present
     }
@@ -147,127 +147,133 @@ impl Addresses {
 
     /// Records why IPv6 VIPs cannot be added on this host. `why` is `None` if they can be added.
     pub(crate) fn on_blocked(&mut self, why: Option<String>) {
-        if why.is_none() && self.blocked.is_some() {
+        if why.is_none() && self.ipv6_problem.is_some() {
             // The host was repaired, so forget the earlier refusals and cancel their retry delays.
-            self.refused = None;
-            self.attempts.retain(|_, trying| trying.attempt != Attempt::Add || trying.refusals == 0);
+            self.refusal = None;
+            self.attempts
+                .retain(|_, trying| trying.operation != AddressOperation::Add || trying.refusals == 0);
         }
-        self.blocked = why;
+        self.ipv6_problem = why;
     }
 
-    fn note_life(&mut self, vip: Vip, life: Life) {
+    fn note_lifetime(&mut self, vip: Vip, life: AddressLifetime) {
         if self.present.contains(&vip) {
-            self.life.insert(vip, life);
+            self.lifetimes.insert(vip, life);
         }
     }
 
     /// Returns true if the kernel has neither added nor refused some VIP yet.
     pub(crate) fn is_adding(&self) -> bool {
-        let is_open = |trying: &Trying| trying.attempt == Attempt::Add && trying.refusals == 0;
-        self.blocked.is_none()
+        let is_open =
+            |trying: &AddressAttempt| trying.operation == AddressOperation::Add && trying.refusals == 0;
+        self.ipv6_problem.is_none()
             && self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
     }
 
     /// Returns true while the removal of a VIP is under way. The VIP is still present, but is about to disappear.
     pub(crate) fn is_removing(&self, now: Time) -> bool {
-        self.attempts
-            .values()
-            .any(|trying| trying.attempt == Attempt::Remove && trying.refusals == 0 && now < trying.again)
+        self.attempts.values().any(|trying| {
+            trying.operation == AddressOperation::Remove && trying.refusals == 0 && now < trying.retry_at
+        })
     }
 
-    fn may_try(&self, now: Now, vip: Vip) -> bool {
-        self.attempts.get(&vip).is_none_or(|trying| now.time >= trying.again)
+    fn may_try(&self, now: StepTime, vip: Vip) -> bool {
+        self.attempts.get(&vip).is_none_or(|trying| now.time >= trying.retry_at)
     }
 
-    fn begin(&mut self, now: Now, vip: Vip, attempt: Attempt) {
-        let before = self.attempts.get(&vip).filter(|trying| trying.attempt == attempt);
+    fn begin(&mut self, now: StepTime, vip: Vip, attempt: AddressOperation) {
+        let before = self.attempts.get(&vip).filter(|trying| trying.operation == attempt);
         let refusals = before.map_or(0, |trying| trying.refusals);
-        let closing = if attempt == Attempt::Remove { CLOSE_WAIT } else { Duration::ZERO };
-        self.attempts.insert(vip, Trying { again: now.time + closing + ADDRESS_TIMEOUT, attempt, refusals });
+        let closing =
+            if attempt == AddressOperation::Remove { CONNECTION_CLOSE_WAIT } else { Duration::ZERO };
+        self.attempts.insert(
+            vip,
+            AddressAttempt { retry_at: now.time + closing + ADDRESS_TIMEOUT, operation: attempt, refusals },
+        );
     }
 
     /// Handles an update from the kernel. `present` is the set of VIPs that are now on the interface.
     pub(crate) fn on_present(
         &mut self,
         present: BTreeSet<Vip>,
-        s: &AddressSituation,
-        settings: &Settings,
+        s: &AddressInputs,
+        settings: &MemberSettings,
         out: &mut Vec<Effect>,
     ) {
         if (matches!(s.goal, AddressGoal::Have(_)) && s.had_addresses) || s.goal == AddressGoal::HaveZonal {
             let lost = self.present.difference(&present);
-            out.extend(lost.map(|vip| Effect::Report(Notice::AddressLost { vip: *vip })));
+            out.extend(lost.map(|vip| Effect::Notify(LogNotice::AddressLost { vip: *vip })));
         }
         for vip in present.difference(&self.present) {
-            if self.attempts.get(vip).is_some_and(|trying| trying.attempt == Attempt::Add) {
-                self.life.insert(*vip, Life::Lasting);
+            if self.attempts.get(vip).is_some_and(|trying| trying.operation == AddressOperation::Add) {
+                self.lifetimes.insert(*vip, AddressLifetime::Lasting);
             }
         }
-        self.life.retain(|vip, _| present.contains(vip));
+        self.lifetimes.retain(|vip, _| present.contains(vip));
         // If an address has appeared or disappeared, forget its last attempt, so that the next attempt is not delayed.
         let same = |v: &Vip| present.contains(v) == self.present.contains(v);
         self.attempts.retain(|v, _| same(v));
         self.present = present;
         if settings.vips.iter().all(|vip| self.present.contains(vip)) {
-            self.refused = None;
+            self.refusal = None;
         }
     }
 
     /// Handles the result of an attempt to change `vip`. `error` is the kernel's error message if the attempt failed.
-    pub(crate) fn on_tried(&mut self, now: Now, vip: Vip, error: Option<String>) {
+    pub(crate) fn on_tried(&mut self, now: StepTime, vip: Vip, error: Option<String>) {
         let Some(trying) = self.attempts.get_mut(&vip) else { return };
         if error.is_none() {
-            trying.again = trying.again.min(now.time + ADDRESS_RETRY.first);
+            trying.retry_at = trying.retry_at.min(now.time + ADDRESS_RETRY.first);
             trying.refusals = 0;
-            match trying.attempt {
-                Attempt::Add => self.note_life(vip, Life::Lasting),
-                Attempt::Limit => {
-                    self.note_life(vip, Life::Limited);
+            match trying.operation {
+                AddressOperation::Add => self.note_lifetime(vip, AddressLifetime::Lasting),
+                AddressOperation::Limit => {
+                    self.note_lifetime(vip, AddressLifetime::Limited);
                     // Allow the next attempt immediately. If this member becomes the owner again, it must re-add the
                     // address without delay to cancel the expiry.
                     self.attempts.remove(&vip);
                 }
-                Attempt::Remove => {}
+                AddressOperation::Remove => {}
             }
             return;
         }
         trying.refusals += 1;
-        trying.again = now.time + ADDRESS_RETRY.after(trying.refusals);
-        if trying.attempt == Attempt::Add
-            && trying.refusals >= REFUSALS
+        trying.retry_at = now.time + ADDRESS_RETRY.delay_after(trying.refusals);
+        if trying.operation == AddressOperation::Add
+            && trying.refusals >= UNHEALTHY_AFTER_REFUSALS
             && let Some(why) = error
         {
-            let before = self.refused.take();
+            let before = self.refusal.take();
             let lasts =
                 before.as_ref().map_or(REFUSAL_PENALTY.first, |before| match now.time.since(before.at) {
-                    passed if passed < before.lasts => before.lasts,
-                    _ => REFUSAL_PENALTY.next(before.lasts),
+                    passed if passed < before.penalty => before.penalty,
+                    _ => REFUSAL_PENALTY.next(before.penalty),
                 });
             let mut vips = before.map_or_else(BTreeSet::new, |before| before.vips);
             vips.insert(vip);
-            self.refused = Some(Refused { at: now.time, lasts, why, vips });
+            self.refusal = Some(AddressRefusal { at: now.time, penalty: lasts, why, vips });
         }
     }
 
     /// Handles an attempt that timed out. If the address is missing, the timeout is treated like an error from the
     /// kernel. If the address is present, clients are still served, so the timeout does not count as a failure.
-    pub(crate) fn on_timed_out(&mut self, now: Now, vip: Vip, error: String) {
+    pub(crate) fn on_timed_out(&mut self, now: StepTime, vip: Vip, error: String) {
         if !self.present.contains(&vip) {
             return self.on_tried(now, vip, Some(error));
         }
-        if self.attempts.get(&vip).is_some_and(|trying| trying.attempt == Attempt::Limit) {
+        if self.attempts.get(&vip).is_some_and(|trying| trying.operation == AddressOperation::Limit) {
             // The kernel may still apply the lifetime limit. Mark the lifetime as unknown, so that this member adds the
             // address again if it becomes the owner.
-            self.life.remove(&vip);
+            self.lifetimes.remove(&vip);
         }
     }
 
     /// Adds, renews or removes addresses as needed to reach `s.goal`.
-    pub(crate) fn keep(
+    pub(crate) fn reconcile(
         &mut self,
-        now: Now,
-        s: &AddressSituation,
-        settings: &Settings,
+        now: StepTime,
+        s: &AddressInputs,
+        settings: &MemberSettings,
         out: &mut Vec<Effect>,
     ) {
         match &s.goal {
@@ -286,7 +292,7 @@ impl Addresses {
                 self.renew(now, s, settings, out);
                 self.restore(now, routed, out);
             }
-            AddressGoal::Serve(until) => {
+            AddressGoal::KeepUntil(until) => {
                 // Set an expiry only if `vip.lifetime_s` is not configured. With that setting, the address already
                 // expires soon after vipd stops renewing it.
                 self.renew(now, s, settings, out);
@@ -298,7 +304,7 @@ impl Addresses {
         }
     }
 
-    fn renew(&mut self, now: Now, s: &AddressSituation, settings: &Settings, out: &mut Vec<Effect>) {
+    fn renew(&mut self, now: StepTime, s: &AddressInputs, settings: &MemberSettings, out: &mut Vec<Effect>) {
         if self.is_refresh_due(now, settings) && !mutant::on(Mutant::RenewWithoutLease) {
             out.extend(self.present.iter().map(|vip| Effect::RenewAddress(*vip)));
         }
@@ -312,33 +318,39 @@ impl Addresses {
     /// that step if it hands over or loses its lease right after claiming the VIP.
     fn lift_limits(&mut self, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
-            if self.may_be_limited(&vip) && self.life.get(&vip) != Some(&Life::Renewed) {
-                self.life.insert(vip, Life::Renewed);
+            if self.may_be_limited(&vip) && self.lifetimes.get(&vip) != Some(&AddressLifetime::Renewed) {
+                self.lifetimes.insert(vip, AddressLifetime::Renewed);
                 out.push(Effect::RenewAddress(vip));
             }
         }
     }
 
     /// Makes the addresses expire soon after `until`, so that the kernel removes them even if vipd has exited.
-    fn limit(&mut self, now: Now, until: Time, out: &mut Vec<Effect>) {
+    fn limit(&mut self, now: StepTime, until: Time, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
-            if self.life.get(&vip) != Some(&Life::Limited) && self.may_try(now, vip) {
-                self.begin(now, vip, Attempt::Limit);
+            if self.lifetimes.get(&vip) != Some(&AddressLifetime::Limited) && self.may_try(now, vip) {
+                self.begin(now, vip, AddressOperation::Limit);
                 // The expiry is for a vipd that has stopped. A running vipd closes the connections first.
-                let lifetime = on_slewed_clock(until.since(now.time) + CLOSE_WAIT);
+                let lifetime = on_slewed_clock(until.since(now.time) + CONNECTION_CLOSE_WAIT);
                 out.push(Effect::LimitAddress(vip, lifetime));
             }
         }
     }
 
-    fn add(&mut self, now: Now, settings: &Settings, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
+    fn add(
+        &mut self,
+        now: StepTime,
+        settings: &MemberSettings,
+        add: impl Fn(Vip) -> Effect,
+        out: &mut Vec<Effect>,
+    ) {
         let refresh = self.is_refresh_due(now, settings);
         for vip in settings.vips.clone() {
             // Also re-add an address that is present but might expire. This member may have set an expiry after it last
             // gave up the VIP.
             let must_add = !self.present.contains(&vip) || self.may_be_limited(&vip);
             if (must_add && self.may_try(now, vip)) || refresh {
-                self.begin(now, vip, Attempt::Add);
+                self.begin(now, vip, AddressOperation::Add);
                 out.push(add(vip));
             }
         }
@@ -346,38 +358,39 @@ impl Addresses {
 
     /// Adds the addresses in `routed` that are missing, for example after a reboot. This needs no permit: without a
     /// quorum nobody can move the routes, so only this member can serve the clients that are routed here.
-    fn restore(&mut self, now: Now, routed: &BTreeSet<Vip>, out: &mut Vec<Effect>) {
+    fn restore(&mut self, now: StepTime, routed: &BTreeSet<Vip>, out: &mut Vec<Effect>) {
         for vip in routed - &self.present {
             if self.may_try(now, vip) {
-                self.begin(now, vip, Attempt::Add);
+                self.begin(now, vip, AddressOperation::Add);
                 out.push(Effect::RestoreAddress(vip));
-                out.push(Effect::Report(Notice::AddressRestored { vip }));
+                out.push(Effect::Notify(LogNotice::AddressRestored { vip }));
             }
         }
     }
 
-    fn remove(&mut self, now: Now, out: &mut Vec<Effect>) {
+    fn remove(&mut self, now: StepTime, out: &mut Vec<Effect>) {
         let present: Vec<Vip> = self.present.iter().copied().collect();
         for vip in present.into_iter().filter(|vip| self.may_try(now, *vip)).collect::<Vec<_>>() {
-            self.begin(now, vip, Attempt::Remove);
+            self.begin(now, vip, AddressOperation::Remove);
             out.push(Effect::RemoveAddress(vip));
-            out.push(Effect::Report(Notice::Released { vip }));
+            out.push(Effect::Notify(LogNotice::AddressReleased { vip }));
         }
     }
 
     /// Returns true if the addresses' lifetime (`vip.lifetime_s`) is due for renewal, and if so records `now` as the
     /// time of renewal. The first renewal after a start is due at once, because we do not know when the previous
     /// process last renewed the lifetime.
-    fn is_refresh_due(&mut self, now: Now, settings: &Settings) -> bool {
+    fn is_refresh_due(&mut self, now: StepTime, settings: &MemberSettings) -> bool {
         if mutant::on(Mutant::RenewAtStart) {
-            self.refreshed.get_or_insert(now.time);
+            self.refreshed_at.get_or_insert(now.time);
         }
         let Some(lifetime) = settings.address_lifetime else { return false };
         // Refresh after a third of the lifetime, so that the address survives even if two refreshes are late.
         let interval = (lifetime / 3).min(REFRESH_INTERVAL_MAX);
-        let due = !self.present.is_empty() && self.refreshed.is_none_or(|at| now.time.since(at) >= interval);
+        let due =
+            !self.present.is_empty() && self.refreshed_at.is_none_or(|at| now.time.since(at) >= interval);
         if due {
-            self.refreshed = Some(now.time);
+            self.refreshed_at = Some(now.time);
         }
         due
     }
@@ -385,47 +398,48 @@ impl Addresses {
     /// Returns true if `vip` might have an expiry from `relay.limit_s`. Also returns true if the address's lifetime is
     /// unknown, because vipd may have set an expiry before it restarted.
     fn may_be_limited(&self, vip: &Vip) -> bool {
-        self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
+        self.lifetimes.get(vip) != Some(&AddressLifetime::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Stores `next` as the new [`Release`] state, and returns true if this member should read the routes soon. A read
+    /// Stores `next` as the new [`AddressRelease`] state, and returns true if this member should read the routes soon. A read
     /// is needed when this member starts giving up its address, in case the new owner never reports. Another read is
     /// needed if a route appears to point here again, because that observation may be stale.
-    pub(crate) fn follow_release(&mut self, next: Option<Release>) -> bool {
+    pub(crate) fn follow_release(&mut self, next: Option<AddressRelease>) -> bool {
         let before = std::mem::replace(&mut self.release, next);
         let Some(next) = &self.release else { return false };
         let before = before.filter(|before| before.epoch == next.epoch);
-        let was_unrouted = before.as_ref().is_some_and(|before| before.unrouted.is_some());
+        let was_unrouted = before.as_ref().is_some_and(|before| before.unrouted_since.is_some());
         let is_routed_again =
-            was_unrouted && next.unrouted.is_none() && !mutant::on(Mutant::ReadAfterOutdated);
+            was_unrouted && next.unrouted_since.is_none() && !mutant::on(Mutant::ReadAfterOutdated);
         (before.is_none() || is_routed_again) && !self.present.is_empty()
     }
 }
 
 impl Engine {
-    pub(crate) fn address_situation(&self, now: Now) -> AddressSituation {
-        AddressSituation {
+    pub(crate) fn address_inputs(&self, now: StepTime) -> AddressInputs {
+        AddressInputs {
             goal: self.address_goal(now),
-            must_last: self.is_owner() || self.addresses.release.as_ref().is_some_and(Release::is_rescue),
-            had_addresses: matches!(&self.stage, Stage::Owning(owning) if owning.had_address()),
-            has_interface: self.without_interface.is_none(),
+            must_last: self.is_owner()
+                || self.addresses.release.as_ref().is_some_and(AddressRelease::is_routed_here_manually),
+            had_addresses: matches!(&self.stage, OwnershipStage::Owning(owning) if owning.had_address()),
+            has_interface: self.missing_interface_error.is_none(),
         }
     }
 
     /// The addresses that the kernel refused a short time ago.
-    fn refused(&self) -> Option<&Refused> {
-        self.addresses.refused.as_ref().filter(|refused| self.now.since(refused.at) < refused.lasts)
+    fn recent_address_refusal(&self) -> Option<&AddressRefusal> {
+        self.addresses.refusal.as_ref().filter(|refused| self.now.since(refused.at) < refused.penalty)
     }
 
     /// Returns a description of the problem if the kernel refuses any of the VIPs.
     pub(crate) fn address_problem(&self) -> Option<String> {
-        let refused = || Some(format!("it cannot set the VIP: {}", self.refused()?.why));
-        self.addresses.blocked.clone().or_else(refused)
+        let refused = || Some(format!("it cannot set the VIP: {}", self.recent_address_refusal()?.why));
+        self.addresses.ipv6_problem.clone().or_else(refused)
     }
 
     /// Returns the reason why this member cannot serve all clients, if any. Such a problem can exist even while the
     /// health checks pass.
-    fn shortfall(&self) -> Option<String> {
+    fn service_problem(&self) -> Option<String> {
         let lacks_private_ips =
             || if self.settings.vips.is_empty() { None } else { self.private_ip_problem() };
         let problem = self.why_unreachable().or_else(|| self.address_problem());
@@ -435,33 +449,35 @@ impl Engine {
     /// Returns true if this member is unhealthy but could still serve some clients. That is the case if its only
     /// problems are partial: the kernel refuses some VIPs, the member cannot receive the Elastic IPs, or some of
     /// HAProxy's proxies or ports are down.
-    pub(crate) fn serves_some(&self) -> bool {
-        self.shortfall().is_some()
+    pub(crate) fn serves_some_clients(&self) -> bool {
+        self.service_problem().is_some()
             && !self.health().is_unhealthy()
-            && (self.why_unreachable().is_none() || self.reachability.has_open_port())
-            && (self.settings.vips.is_empty() || !self.settings.vips.iter().all(|vip| self.is_refused(vip)))
+            && (self.why_unreachable().is_none() || self.port_reachability.has_open_port())
+            && (self.settings.vips.is_empty()
+                || !self.settings.vips.iter().all(|vip| self.is_vip_refused(vip)))
     }
 
-    fn is_refused(&self, vip: &Vip) -> bool {
-        (self.addresses.blocked.is_some() && vip.ip().is_ipv6())
-            || self.refused().is_some_and(|refused| refused.vips.contains(vip))
+    fn is_vip_refused(&self, vip: &Vip) -> bool {
+        (self.addresses.ipv6_problem.is_some() && vip.ip().is_ipv6())
+            || self.recent_address_refusal().is_some_and(|refused| refused.vips.contains(vip))
     }
 
     /// The VIPs that the kernel refuses. Empty unless this member can still serve some clients.
     pub(crate) fn refused_vips(&self) -> BTreeSet<Vip> {
-        let refused = self.settings.vips.iter().filter(|vip| self.serves_some() && self.is_refused(vip));
+        let refused =
+            self.settings.vips.iter().filter(|vip| self.serves_some_clients() && self.is_vip_refused(vip));
         refused.copied().collect()
     }
 
     /// Whether every VIP is on the interface, apart from those that the kernel refuses.
-    pub(crate) fn has_other_vips(&self) -> bool {
+    pub(crate) fn has_all_unrefused_vips(&self) -> bool {
         let refused = self.refused_vips();
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
     /// Returns the result of the health checks, downgraded to `Unhealthy` if `shortfall` finds a problem.
-    pub(crate) fn fitness(&self) -> Health {
-        match self.shortfall() {
+    pub(crate) fn effective_health(&self) -> Health {
+        match self.service_problem() {
             Some(why) if !self.health().is_unhealthy() => Health::Unhealthy(why),
             Some(_) | None => self.health().clone(),
         }
@@ -469,9 +485,12 @@ impl Engine {
 
     /// Returns true if every address is present, and none is set to expire or is being removed. Pending removals matter
     /// because a removal that began before this claim may still take effect.
-    pub(crate) fn has_addresses(&self, now: Now) -> bool {
+    pub(crate) fn has_addresses(&self, now: StepTime) -> bool {
         let is_going = |vip| {
-            self.addresses.attempts.get(vip).is_some_and(|t| t.attempt != Attempt::Add && now.time < t.again)
+            self.addresses
+                .attempts
+                .get(vip)
+                .is_some_and(|t| t.operation != AddressOperation::Add && now.time < t.retry_at)
         };
         // Ignore a possible expiry if the relay is disabled, because expiries are normally set only for the relay.
         let relays = !self.settings.relay_limit.is_zero();
@@ -482,7 +501,7 @@ impl Engine {
 
     /// Whether every VIP on this host is known to expire, either after `vip.lifetime_s` or at the relay's limit.
     pub(crate) fn has_limited_addresses(&self) -> bool {
-        let is_limited = |vip| self.addresses.life.get(vip) == Some(&Life::Limited);
+        let is_limited = |vip| self.addresses.lifetimes.get(vip) == Some(&AddressLifetime::Limited);
         self.settings.address_lifetime.is_some() || self.addresses.present.iter().all(is_limited)
     }
 
@@ -490,9 +509,10 @@ impl Engine {
     /// that the local configuration selects zonal routing. We do not wait for the ledger to agree, because the address
     /// must be in place before the mode changes, and because the ledger may not be known yet after a restart.
     pub(crate) fn has_zonal_address(&self) -> bool {
-        let is_wanted = self.settings.tunable.routing == Routing::Zonal && !self.is_stopping();
-        let may_serve = !self.settings.tunable.own.witness && self.raft.removed.is_none();
-        may_serve && (is_wanted || self.routing() == Routing::Zonal)
+        let is_wanted = self.settings.reloadable.routing == RoutingMode::Zonal && !self.is_stopping();
+        let may_serve =
+            !self.settings.reloadable.own_description.witness && self.raft.removal_index.is_none();
+        may_serve && (is_wanted || self.routing() == RoutingMode::Zonal)
     }
 
     /// Returns true if this member is shutting down and no route leads here any more.
@@ -502,36 +522,39 @@ impl Engine {
         self.is_stopping() && follows_other && !self.ledger.assignment.may_have_table(me)
     }
 
-    fn address_goal(&self, now: Now) -> AddressGoal {
+    fn address_goal(&self, now: StepTime) -> AddressGoal {
         if self.has_zonal_address() {
-            return match self.stopping {
+            return match self.shutdown {
                 Some(stopping) if self.has_left_zone() => {
-                    AddressGoal::Serve(stopping.since + self.settings.relay_limit.max(ROUTE_LAG_MAX))
+                    AddressGoal::KeepUntil(stopping.since + self.settings.relay_limit.max(ROUTE_LAG_MAX))
                 }
                 _ => AddressGoal::HaveZonal,
             };
         }
         if let Some(release) = &self.addresses.release {
-            let is_routed = release.unrouted.is_none_or(|at| now.time < at + ADDRESS_LINGER);
+            let is_routed = release.unrouted_since.is_none_or(|at| now.time < at + ADDRESS_LINGER);
             let is_needed =
                 (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
             // A newly elected leader keeps its address, because it is about to claim the VIP.
-            let is_claiming = matches!(self.stage, Stage::Claiming(_)) && self.raft.removed.is_none();
+            let is_claiming =
+                matches!(self.stage, OwnershipStage::Claiming(_)) && self.raft.removal_index.is_none();
             let keeps = is_needed || is_claiming || mutant::on(Mutant::ReleaseAddress);
             if keeps {
                 return AddressGoal::Keep;
             }
             return match self.relays_until(now.time) {
-                Some(until) => AddressGoal::Serve(until),
+                Some(until) => AddressGoal::KeepUntil(until),
                 None => AddressGoal::Remove,
             };
         }
-        if let (Stage::Owning(_), Some(permit)) = (&self.stage, self.permit(now.time)) {
+        if let (OwnershipStage::Owning(_), Some(permit)) = (&self.stage, self.permit(now.time)) {
             return AddressGoal::Have(permit);
         }
         match (&self.stage, self.ledger.owner()) {
             (_, None) => AddressGoal::Keep,
-            (Stage::Claiming(_), _) if self.settings.tunable.on_quorum_loss != OnQuorumLoss::Hold => {
+            (OwnershipStage::Claiming(_), _)
+                if self.settings.reloadable.on_quorum_loss != QuorumLossPolicy::Hold =>
+            {
                 AddressGoal::Keep
             }
             _ => self.goal_without_lease(now),
@@ -539,8 +562,8 @@ impl Engine {
     }
 
     /// Returns the goal for a member that holds the newest claim but has no permit.
-    fn goal_without_lease(&self, now: Now) -> AddressGoal {
-        if self.settings.tunable.on_quorum_loss == OnQuorumLoss::Hold {
+    fn goal_without_lease(&self, now: StepTime) -> AddressGoal {
+        if self.settings.reloadable.on_quorum_loss == QuorumLossPolicy::Hold {
             let has_waited = self.lease_end.is_some_and(|end| now.time.since(end) >= QUORUM_WAIT);
             let restores = has_waited && !mutant::on(Mutant::RestoreAddress);
             return if restores { AddressGoal::Restore(self.routed_vips()) } else { AddressGoal::Keep };
@@ -552,35 +575,48 @@ impl Engine {
 
     /// Returns the VIPs whose routes lead to this member. The set is empty while `vip.interface` is missing.
     fn routed_vips(&self) -> BTreeSet<Vip> {
-        if self.without_interface.is_some() {
+        if self.missing_interface_error.is_some() {
             return BTreeSet::new();
         }
         let routes = self.observed().into_iter().flat_map(|observed| &observed.routes);
-        routes.filter(|(_, target)| self.is_own(target)).filter_map(|(route, _)| route.vip()).collect()
+        routes
+            .filter(|(_, target)| self.is_own_interface(target))
+            .filter_map(|(route, _)| route.vip())
+            .collect()
     }
 
-    /// Returns the next [`Release`] state, or `None` if this member should keep the address. That state tracks whether
+    /// Returns the next [`AddressRelease`] state, or `None` if this member should keep the address. That state tracks whether
     /// a route still leads here, according to the ledger and local reads. The address may be removed once no route
     /// leads here.
-    pub(crate) fn next_release(&self, now: Time) -> Option<Release> {
-        let is_removed = self.raft.removed.is_some();
+    pub(crate) fn next_release(&self, now: Time) -> Option<AddressRelease> {
+        let is_removed = self.raft.removal_index.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
         if (owns && !is_removed) || self.has_zonal_address() {
             return None;
         }
-        // Start a new `Release` whenever the claim changes. A member that is catching up on the log may itself have
+        // Start a new `AddressRelease` whenever the claim changes. A member that is catching up on the log may itself have
         // been the owner between the old claim and the new one.
         let epoch = self.ledger.claim.as_ref().map(|claim| claim.epoch);
         let before = self.addresses.release.as_ref().filter(|release| release.epoch == epoch);
         let since = before.map_or(now, |release| release.since);
-        let known = before.and_then(|release| release.unrouted);
+        let known = before.and_then(|release| release.unrouted_since);
         let had_address = !self.addresses.is_empty();
         let distrust = match &self.addresses.release {
-            Some(release) if had_address => release.distrust,
+            Some(release) if had_address => release.distrusts_ledger_since,
             _ => None,
         };
-        if distrust.is_none() && had_address && !owns && before.is_some_and(|d| self.seems_rescued(d)) {
-            return Some(Release { epoch, since: now, unrouted: None, had_address, distrust: Some(now) });
+        if distrust.is_none()
+            && had_address
+            && !owns
+            && before.is_some_and(|d| self.seems_routed_here_manually(d))
+        {
+            return Some(AddressRelease {
+                epoch,
+                since: now,
+                unrouted_since: None,
+                had_address,
+                distrusts_ledger_since: Some(now),
+            });
         }
         let leads_here = match distrust {
             // Ignore a read that shows no route to this member, unless it began at least `READ_LAG` after `from`. An
@@ -599,15 +635,21 @@ impl Engine {
             Some(false) => known.or(Some(now)),
             None => known,
         };
-        Some(Release { epoch, since, unrouted, had_address, distrust })
+        Some(AddressRelease {
+            epoch,
+            since,
+            unrouted_since: unrouted,
+            had_address,
+            distrusts_ledger_since: distrust,
+        })
     }
 
     /// Returns true if the routes seem to have been pointed here from outside the cluster, for example by an operator
     /// after a loss of quorum. The ledger does not record such changes.
-    fn seems_rescued(&self, release: &Release) -> bool {
+    fn seems_routed_here_manually(&self, release: &AddressRelease) -> bool {
         let is_owner_silent = !self.hears_owner();
         let was_added_by_hand = !release.had_address && is_owner_silent;
-        let denied_since = release.unrouted.or(is_owner_silent.then_some(release.since));
+        let denied_since = release.unrouted_since.or(is_owner_silent.then_some(release.since));
         let is_routed_again = denied_since.is_some_and(|at| self.leads_here(at + READ_LAG) == Some(true));
         was_added_by_hand || (is_routed_again && self.owner_has_every_route())
     }
@@ -615,7 +657,7 @@ impl Engine {
     /// Returns true if this member still receives the owner's reports. If the owner is gone, nobody corrects the
     /// routes, so they may differ from the ledger.
     fn hears_owner(&self) -> bool {
-        self.ledger.owner().and_then(|owner| self.peers.get(owner)).is_some_and(|owner| owner.reachable)
+        self.ledger.owner().and_then(|owner| self.peers.get(owner)).is_some_and(|owner| owner.is_reachable)
     }
 
     /// Returns true if the owner may have assigned a route table to this member in a log entry that we have not applied
@@ -625,7 +667,7 @@ impl Engine {
     fn may_have_missed_assignment(&self) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner));
         let Some((owner, last_zonal)) = owner.zip(self.addresses.last_zonal) else { return false };
-        owner.heard <= last_zonal || owner.applied > self.applied
+        owner.received_at <= last_zonal || owner.applied > self.applied
     }
 
     /// Returns true if the ledger proves that every route leads to the owner. A claim from before `first_term` is not
@@ -638,7 +680,7 @@ impl Engine {
     /// Returns the time at which this member learned that no route points at it any more. Applies only while the member
     /// is giving up its address.
     pub(crate) fn unrouted_since(&self) -> Option<Time> {
-        self.addresses.release.as_ref()?.unrouted
+        self.addresses.release.as_ref()?.unrouted_since
     }
 
     /// Returns whether a managed route leads to this member, according to a read that began after `since`. Returns
@@ -646,15 +688,15 @@ impl Engine {
     /// that swap yet, so it yields `None` instead of `Some(false)`.
     fn leads_here(&self, since: Time) -> Option<bool> {
         let mut routes = self.routes.observed_since(since)?.routes.iter();
-        if routes.any(|(route, target)| !route.is_elastic() && self.is_own(target)) {
+        if routes.any(|(route, target)| !route.is_elastic() && self.is_own_interface(target)) {
             return Some(true);
         }
         let is_proof = self.routes.observed_since(self.routes.own_swaps_show_from()).is_some();
         (is_proof || mutant::on(Mutant::DistrustOldRead)).then_some(false)
     }
 
-    fn is_own(&self, target: &Observed) -> bool {
-        matches!(target, Observed::Active(Some(eni)) if Some(eni) == self.settings.eni.as_ref())
+    fn is_own_interface(&self, target: &ObservedRoute) -> bool {
+        matches!(target, ObservedRoute::Active(Some(eni)) if Some(eni) == self.settings.eni.as_ref())
     }
 
     /// Returns how long this member has been waiting for a read of the routes that allows it to remove its address.
@@ -664,7 +706,7 @@ impl Engine {
             .addresses
             .release
             .as_ref()
-            .filter(|d| d.unrouted.is_none() && !self.addresses.present.is_empty())?;
+            .filter(|d| d.unrouted_since.is_none() && !self.addresses.present.is_empty())?;
         Some(now.since(release.since))
     }
 }

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::decide::timing::{SCHEDULED_EVENT_LAST_CALL, SCHEDULED_EVENT_MARGIN};
-use crate::decide::{Effect, Notice};
+use crate::decide::{Effect, LogNotice};
 use vipd_model::{HostNotice, WallMs};
 
 #[derive(Debug, Default)]
 pub(crate) struct HostNotices {
     all: Vec<HostNotice>,
-    worst: Option<HostNotice>,
+    most_urgent: Option<HostNotice>,
 }
 
 impl HostNotices {
@@ -18,8 +18,8 @@ impl HostNotices {
         self.all = all;
     }
 
-    pub(crate) fn worst(&self) -> Option<HostNotice> {
-        self.worst
+    pub(crate) fn most_urgent(&self) -> Option<HostNotice> {
+        self.most_urgent
     }
 
     /// Picks the most urgent notice, and reports when it changes. A scheduled event is marked `is_near` once it is due
@@ -37,9 +37,9 @@ impl HostNotices {
         // Rank a termination above a Spot interruption, because a termination has a lifecycle hook waiting on it. The
         // sort key achieves this because a termination notice has no `time`, and `Reverse` ranks `None` highest.
         let worst = judged.max_by_key(|notice| (notice.urgency(), Reverse(notice.time.map(|time| time.0))));
-        if worst != self.worst {
-            self.worst = worst;
-            out.push(Effect::Report(Notice::Host(worst)));
+        if worst != self.most_urgent {
+            self.most_urgent = worst;
+            out.push(Effect::Notify(LogNotice::HostNoticeChanged(worst)));
         }
     }
 }

@@ -8,65 +8,67 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::decide::ProbePlan;
+use crate::decide::PortProbePlan;
 use crate::decide::timing::RELOAD_OVERLAP;
-use vipd_model::{Part, PartState, Time};
+use vipd_model::{ServicePart, ServicePartState, Time};
 
 #[derive(Debug, Default)]
-pub struct OwnSockets {
+pub struct ListenerTracker {
     /// HAProxy's process, and since when it has been known.
     process: Option<(u32, Time)>,
     /// The parts that have worked beside that process, after its predecessor had stopped listening.
-    settled: BTreeMap<Part, PartState>,
+    working_parts: BTreeMap<ServicePart, ServicePartState>,
     /// The named ports and the secondary addresses for which `settled` holds.
-    wanted: (BTreeSet<u16>, Vec<IpAddr>),
+    ports_and_ips: (BTreeSet<u16>, Vec<IpAddr>),
     /// Since when the listings have offered no address, although HAProxy has lost nothing.
     empty_since: Option<Time>,
     /// The last addresses at which the other members could probe this one.
-    offered: Vec<SocketAddr>,
+    offered_addresses: Vec<SocketAddr>,
 }
 
-impl OwnSockets {
+impl ListenerTracker {
     /// Notes HAProxy's process. If that is new, returns the time after which the sockets have to be listed once more.
-    pub fn follow(&mut self, now: Time, plan: &ProbePlan) -> Option<Duration> {
+    pub fn follow(&mut self, now: Time, plan: &PortProbePlan) -> Option<Duration> {
         let process =
             if plan.is_healthy && !plan.named_ports.is_empty() { plan.haproxy_process } else { None };
         if process != self.process.map(|(id, _)| id) {
-            (self.process, self.settled) = (process.map(|id| (id, now)), BTreeMap::new());
+            (self.process, self.working_parts) = (process.map(|id| (id, now)), BTreeMap::new());
         }
         let wanted = (plan.named_ports.clone(), plan.private_ips.clone());
-        if wanted != self.wanted {
-            (self.wanted, self.settled) = (wanted, BTreeMap::new());
+        if wanted != self.ports_and_ips {
+            (self.ports_and_ips, self.working_parts) = (wanted, BTreeMap::new());
         }
         let (_, since) = self.process?;
         Some(RELOAD_OVERLAP.saturating_sub(now.since(since))).filter(|left| !left.is_zero())
     }
 
     /// Returns true if [`Self::correct`] needs to know which ports NAT leads elsewhere.
-    pub fn has_lost_socket(&self, parts: &BTreeMap<Part, PartState>) -> bool {
-        parts.iter().any(|(part, state)| !state.works() && self.settled.contains_key(part))
+    pub fn has_lost_socket(&self, parts: &BTreeMap<ServicePart, ServicePartState>) -> bool {
+        parts.iter().any(|(part, state)| !state.works() && self.working_parts.contains_key(part))
     }
 
     /// Corrects a listing that began at `began`. `redirected` has the named ports that NAT leads elsewhere.
     pub fn correct(
         &mut self,
         began: Time,
-        plan: &ProbePlan,
+        plan: &PortProbePlan,
         redirected: &BTreeSet<u16>,
         addresses: &mut Vec<SocketAddr>,
-        parts: &mut BTreeMap<Part, PartState>,
+        parts: &mut BTreeMap<ServicePart, ServicePartState>,
     ) {
         let is_settled = self.process.is_some_and(|(_, since)| began.since(since) >= RELOAD_OVERLAP);
         for (part, state) in parts.iter_mut() {
             let is_redirected = match part {
-                Part::Port(port) => redirected.contains(port),
-                Part::Backend(_) | Part::Vip(_) | Part::ElasticIps => !redirected.is_empty(),
+                ServicePart::Port(port) => redirected.contains(port),
+                ServicePart::Backend(_) | ServicePart::Vip(_) | ServicePart::ElasticIps => {
+                    !redirected.is_empty()
+                }
             };
             if state.works() && is_settled {
-                self.settled.insert(part.clone(), *state);
+                self.working_parts.insert(part.clone(), *state);
             } else if is_redirected
                 && plan.are_frontends_enabled
-                && let Some(before) = self.settled.get(part)
+                && let Some(before) = self.working_parts.get(part)
             {
                 *state = *before;
             }
@@ -79,13 +81,13 @@ impl OwnSockets {
             parts.values().all(|state| state.is_lacking())
         };
         if has_lost_last_port {
-            addresses.clone_from(&self.offered);
+            addresses.clone_from(&self.offered_addresses);
             return;
         }
         // Keep the last offer for a moment, because the news of a reload may come after the listing that shows its effect.
         self.empty_since = (is_settled && addresses.is_empty()).then(|| self.empty_since.unwrap_or(began));
         if self.empty_since.is_none_or(|since| began.since(since) >= RELOAD_OVERLAP) {
-            self.offered.clone_from(addresses);
+            self.offered_addresses.clone_from(addresses);
         }
     }
 }
@@ -93,25 +95,26 @@ impl OwnSockets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipd_model::Lack;
+    use vipd_model::PartFault;
 
-    fn plan(process: Option<u32>, are_frontends_enabled: bool) -> ProbePlan {
+    fn plan(process: Option<u32>, are_frontends_enabled: bool) -> PortProbePlan {
         let named_ports = [80].into_iter().collect();
-        ProbePlan {
+        PortProbePlan {
             named_ports,
             is_healthy: true,
             haproxy_process: process,
             are_frontends_enabled,
-            ..ProbePlan::default()
+            ..PortProbePlan::default()
         }
     }
 
     /// Lists the only service port, which NAT leads elsewhere, and returns whether the member then lacks it.
-    fn lacks_port(sockets: &mut OwnSockets, second: u64, plan: &ProbePlan, is_bound: bool) -> bool {
+    fn lacks_port(sockets: &mut ListenerTracker, second: u64, plan: &PortProbePlan, is_bound: bool) -> bool {
         let now = Time::from_millis(second * 1000);
-        let state = if is_bound { PartState::Served } else { PartState::Lacking(Lack::Unbound) };
+        let state =
+            if is_bound { ServicePartState::Served } else { ServicePartState::Lacking(PartFault::Unbound) };
         let mut addresses = Vec::from_iter(is_bound.then_some(([10, 0, 1, 10], 80).into()));
-        let mut parts = [(Part::Port(80), state)].into();
+        let mut parts = [(ServicePart::Port(80), state)].into();
         sockets.follow(now, plan);
         sockets.correct(now, plan, &[80].into(), &mut addresses, &mut parts);
         let is_lacking = parts.values().any(|state| state.is_lacking());
@@ -127,7 +130,7 @@ mod tests {
     fn only_haproxy_loses_a_redirected_port() {
         let first = plan(Some(1), true);
         for later in [plan(Some(2), true), plan(Some(1), false), plan(None, true)] {
-            let mut sockets = OwnSockets::default();
+            let mut sockets = ListenerTracker::default();
             for second in [0, 3] {
                 assert!(!lacks_port(&mut sockets, second, &first, true));
             }
@@ -138,32 +141,32 @@ mod tests {
 
     #[test]
     fn another_programs_port_is_lacking_without_nat() {
-        let (mut sockets, plan) = (OwnSockets::default(), plan(Some(1), true));
+        let (mut sockets, plan) = (ListenerTracker::default(), plan(Some(1), true));
         for second in [0, 3] {
             assert!(!lacks_port(&mut sockets, second, &plan, true));
         }
-        let mut parts = [(Part::Port(80), PartState::Lacking(Lack::Unbound))].into();
+        let mut parts = [(ServicePart::Port(80), ServicePartState::Lacking(PartFault::Unbound))].into();
         assert!(sockets.has_lost_socket(&parts));
         sockets.correct(Time::from_millis(9_000), &plan, &[443].into(), &mut Vec::new(), &mut parts);
-        assert!(parts[&Part::Port(80)].is_lacking());
+        assert!(parts[&ServicePart::Port(80)].is_lacking());
     }
 
     #[test]
     fn a_later_reload_does_not_offer_another_programs_port() {
-        let mut sockets = OwnSockets::default();
+        let mut sockets = ListenerTracker::default();
         for (second, is_bound) in [(0, true), (3, true), (9, false), (12, false)] {
             assert!(!lacks_port(&mut sockets, second, &plan(Some(1), true), is_bound));
         }
-        assert_eq!(sockets.offered, []);
+        assert_eq!(sockets.offered_addresses, []);
     }
 
     #[test]
     fn a_blind_member_keeps_its_last_port_on_offer() {
-        let blind = ProbePlan { is_healthy: false, ..plan(None, false) };
-        let mut sockets = OwnSockets::default();
+        let blind = PortProbePlan { is_healthy: false, ..plan(None, false) };
+        let mut sockets = ListenerTracker::default();
         assert!(!lacks_port(&mut sockets, 0, &blind, true));
         assert!(lacks_port(&mut sockets, 40, &blind, false));
-        let (derived, mut addresses) = (ProbePlan { named_ports: [].into(), ..blind }, Vec::new());
+        let (derived, mut addresses) = (PortProbePlan { named_ports: [].into(), ..blind }, Vec::new());
         sockets.correct(
             Time::from_millis(50_000),
             &derived,
@@ -176,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_old_process_may_close_its_port_late() {
-        let (mut sockets, reloaded) = (OwnSockets::default(), plan(Some(2), true));
+        let (mut sockets, reloaded) = (ListenerTracker::default(), plan(Some(2), true));
         assert!(!lacks_port(&mut sockets, 0, &reloaded, true));
         assert!(lacks_port(&mut sockets, 3, &reloaded, false));
     }

@@ -5,37 +5,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::streak::{Recent, Streak, Tally};
+use super::streak::{CounterWindow, FailureStreak, RequestTally};
 use crate::decide::Engine;
-use crate::decide::explain::answers::WithoutServers;
-use crate::decide::explain::failure_series::FailureSeries;
+use crate::decide::explain::answers::NoServerOutcome;
+use crate::decide::explain::failure_series::BackendFailureSeries;
 use crate::decide::timing::{DELAY_SPAN, REJECTION_SPAN};
-use vipd_model::{Backends, Checkup, Counters, NoSlot, Part, ProxiesDown, Time, truncate};
+use vipd_model::{
+    BackendCounters, BackendStates, ExhaustedConnectionLimit, HealthSummary, ProxyStates, ServicePart, Time,
+    truncate,
+};
 
 /// A `listen` section that has had servers counts as a dispatcher once it has passed on this many more clients than it has
 /// kept.
 const DISPATCHER_LEAD: u64 = 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Rejections {
-    full_since: BTreeMap<NoSlot, Time>,
+pub(crate) struct ClientRejections {
+    full_since: BTreeMap<ExhaustedConnectionLimit, Time>,
     delayed_since: Option<Time>,
     /// The backends that are required, or do not work.
-    backends: BTreeMap<String, History>,
+    backends: BTreeMap<String, BackendHistory>,
     /// The required backends that have had servers since vipd started.
     had_servers: BTreeSet<String>,
 }
 
 /// What HAProxy says about a backend. Its rejections count only for as long as that stays the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Condition {
+enum BackendCondition {
     Down,
     Empty,
     Up,
 }
 
-impl Condition {
-    fn of(name: &str, required: &Backends) -> Self {
+impl BackendCondition {
+    fn of(name: &str, required: &BackendStates) -> Self {
         match required.has_servers.get(name) {
             _ if !required.up.contains(name) => Self::Down,
             Some(false) => Self::Empty,
@@ -45,20 +48,20 @@ impl Condition {
 }
 
 #[derive(Debug)]
-struct History {
-    condition: Condition,
-    latest: Counters,
+struct BackendHistory {
+    condition: BackendCondition,
+    latest: BackendCounters,
     /// The readings in which the backend has turned clients away.
-    streak: Option<Streak>,
-    series: Option<FailureSeries>,
+    streak: Option<FailureStreak>,
+    series: Option<BackendFailureSeries>,
     /// The backend belongs to a `listen` section without servers that passes its clients on to other backends. It gets only
     /// the connections that no rule matches, such as those that close without a request.
     is_dispatcher: bool,
-    growth: Recent<Counters>,
+    growth: CounterWindow<BackendCounters>,
 }
 
-impl Rejections {
-    pub(crate) fn on_checkup(&mut self, now: Time, checkup: &Checkup) {
+impl ClientRejections {
+    pub(crate) fn on_health_summary(&mut self, now: Time, checkup: &HealthSummary) {
         self.full_since.retain(|limit, _| checkup.no_slot.contains(limit));
         for limit in &checkup.no_slot {
             self.full_since.entry(limit.clone()).or_insert(now);
@@ -67,10 +70,10 @@ impl Rejections {
         let mut before = std::mem::take(&mut self.backends);
         let Some(down) = &checkup.proxies_down else { return };
         for (name, &latest) in &down.counters {
-            let condition = Condition::of(name, &down.backends);
+            let condition = BackendCondition::of(name, &down.backends);
             let mut history = match before.remove(name) {
                 Some(history) if history.condition == condition => history,
-                _ => History::new(condition, latest),
+                _ => BackendHistory::new(condition, latest),
             };
             if down.backends.has_servers.get(name) == Some(&true) && !self.had_servers.contains(name) {
                 self.had_servers.insert(name.clone());
@@ -81,7 +84,7 @@ impl Rejections {
             } else {
                 0
             };
-            history.is_dispatcher |= condition == Condition::Empty && latest.handed_over > own_clients;
+            history.is_dispatcher |= condition == BackendCondition::Empty && latest.handed_over > own_clients;
             history.add(now, latest);
             self.backends.insert(name.clone(), history);
         }
@@ -101,10 +104,10 @@ impl Rejections {
     pub(crate) fn has_busy_backend_down(&self, now: Time) -> bool {
         self.backends
             .values()
-            .any(|history| history.condition == Condition::Down && history.streak(now).is_some())
+            .any(|history| history.condition == BackendCondition::Down && history.streak(now).is_some())
     }
 
-    fn rejecting(&self, now: Time) -> impl Iterator<Item = (&String, &History)> {
+    fn rejecting(&self, now: Time) -> impl Iterator<Item = (&String, &BackendHistory)> {
         self.backends
             .iter()
             .filter(move |(_, history)| !history.is_dispatcher && history.keeps_rejecting(now))
@@ -112,7 +115,7 @@ impl Rejections {
 
     /// Returns the dispatchers that have passed no client on since HAProxy's reload, but keep turning some away. Either no
     /// real client has come, or the reload has lost their rules.
-    pub(crate) fn doubtful_dispatchers(&self, now: Time) -> impl Iterator<Item = (&String, Tally)> {
+    pub(crate) fn doubtful_dispatchers(&self, now: Time) -> impl Iterator<Item = (&String, RequestTally)> {
         self.backends.iter().filter_map(move |(name, history)| {
             let is_doubtful =
                 history.is_dispatcher && history.latest.handed_over == 0 && history.keeps_rejecting(now);
@@ -121,49 +124,52 @@ impl Rejections {
     }
 }
 
-fn tally(counters: Counters) -> Tally {
-    Tally { asked: counters.requests, answered: counters.requests.saturating_sub(counters.turned_away) }
+fn tally(counters: BackendCounters) -> RequestTally {
+    RequestTally {
+        total: counters.requests,
+        answered: counters.requests.saturating_sub(counters.turned_away),
+    }
 }
 
-impl History {
-    fn new(condition: Condition, latest: Counters) -> Self {
+impl BackendHistory {
+    fn new(condition: BackendCondition, latest: BackendCounters) -> Self {
         Self {
             condition,
             latest,
             streak: None,
             series: None,
             is_dispatcher: false,
-            growth: Recent::default(),
+            growth: CounterWindow::default(),
         }
     }
 
-    fn add(&mut self, now: Time, counters: Counters) {
+    fn add(&mut self, now: Time, counters: BackendCounters) {
         let before = std::mem::replace(&mut self.latest, counters);
         self.growth.forget_old(now);
         // A reload resets the counters, so a lower value neither continues nor ends a streak.
         if counters.requests < before.requests || counters.turned_away < before.turned_away {
             return;
         }
-        let growth = Counters {
+        let growth = BackendCounters {
             requests: counters.requests - before.requests,
             turned_away: counters.turned_away - before.turned_away,
             failed: counters.failed.saturating_sub(before.failed),
             answered: counters.answered.saturating_sub(before.answered),
             ..counters
         };
-        self.series = FailureSeries::next(self.series, now, growth);
+        self.series = BackendFailureSeries::next(self.series, now, growth);
         if counters != before {
             self.growth.push(now, growth);
         }
         if growth.turned_away > 0 {
-            let mut streak = self.streak(now).unwrap_or(Streak::begin(now));
+            let mut streak = self.streak(now).unwrap_or(FailureStreak::begin(now));
             streak.count_failure(now);
             self.streak = Some(streak);
         }
     }
 
-    fn streak(&self, now: Time) -> Option<Streak> {
-        self.streak.filter(|streak| streak.goes_on(now))
+    fn streak(&self, now: Time) -> Option<FailureStreak> {
+        self.streak.filter(|streak| streak.is_ongoing(now))
     }
 
     fn keeps_rejecting(&self, now: Time) -> bool {
@@ -171,23 +177,25 @@ impl History {
             return false;
         }
         // A backend that is up has to turn most of its requests away, because a busy one always loses a few.
-        let mut sum = Counters::default();
+        let mut sum = BackendCounters::default();
         for growth in self.growth.iter() {
             sum.requests = sum.requests.saturating_add(growth.requests);
             sum.turned_away = sum.turned_away.saturating_add(growth.turned_away);
         }
-        self.condition == Condition::Down || tally(sum).mostly_fails()
+        self.condition == BackendCondition::Down || tally(sum).mostly_fails()
     }
 
     /// Why a backend that HAProxy calls up turns clients away.
     fn cause(&self) -> Option<&'static str> {
         match self.condition {
-            Condition::Down => None,
-            Condition::Empty => Some("it has no server configured"),
-            Condition::Up if self.growth.iter().any(|growth| growth.has_queue) => {
+            BackendCondition::Down => None,
+            BackendCondition::Empty => Some("it has no server configured"),
+            BackendCondition::Up if self.growth.iter().any(|growth| growth.has_queue) => {
                 Some("they time out in its queue while its servers are at their maxconn")
             }
-            Condition::Up => Some("HAProxy cannot connect to its servers, although it counts them as up"),
+            BackendCondition::Up => {
+                Some("HAProxy cannot connect to its servers, although it counts them as up")
+            }
         }
     }
 }
@@ -195,22 +203,24 @@ impl History {
 impl Engine {
     /// Returns true if a limit that concerns the declared service has had no free slot for some seconds, and clients may be
     /// waiting for one.
-    pub(crate) fn stays_full(&self) -> bool {
+    pub(crate) fn stays_at_maxconn(&self) -> bool {
         let mut limits = self.rejections.full_since.iter();
         limits
             .any(|(limit, since)| self.now.since(*since) >= REJECTION_SPAN && self.may_hold_clients_up(limit))
     }
 
-    fn may_hold_clients_up(&self, limit: &NoSlot) -> bool {
+    fn may_hold_clients_up(&self, limit: &ExhaustedConnectionLimit) -> bool {
         let view = self.contacts.view();
         match limit {
             // The queue of an inner frontend, on loopback or a unix socket, is not watched.
-            NoSlot::Frontend(name)
+            ExhaustedConnectionLimit::Frontend(name)
                 if view.service_frontends.as_ref().is_some_and(|all| !all.contains(name)) =>
             {
                 self.is_service_frontend(name)
             }
-            NoSlot::Frontend(_) | NoSlot::Anywhere => !view.is_nobody_waiting,
+            ExhaustedConnectionLimit::Frontend(_) | ExhaustedConnectionLimit::Anywhere => {
+                !view.is_nobody_waiting
+            }
         }
     }
 
@@ -219,13 +229,13 @@ impl Engine {
         if self.now.since(self.rejections.delayed_since?) < DELAY_SPAN {
             return None;
         }
-        self.checkup.delay.as_deref()
+        self.health_summary.delay.as_deref()
     }
 
     /// The backends that would turn a client away, because they are down or have no server.
     pub(crate) fn broken_backends(&self) -> impl Iterator<Item = &String> {
         let all = self.rejections.backends.iter();
-        all.filter(|(_, history)| history.condition != Condition::Up).map(|(name, _)| name)
+        all.filter(|(_, history)| history.condition != BackendCondition::Up).map(|(name, _)| name)
     }
 
     /// The backends that keep turning clients away.
@@ -235,7 +245,8 @@ impl Engine {
 
     /// The required backends that are up, but whose last requests have all failed.
     pub(crate) fn backends_failing_in_a_row(&self) -> impl Iterator<Item = &String> {
-        let up = self.rejections.backends.iter().filter(|(_, history)| history.condition == Condition::Up);
+        let up =
+            self.rejections.backends.iter().filter(|(_, history)| history.condition == BackendCondition::Up);
         up.filter(|(_, history)| history.series.is_some_and(|series| series.is_suspicious(self.now)))
             .map(|(name, _)| name)
     }
@@ -243,8 +254,9 @@ impl Engine {
     /// The backends that do not work and matter, because they are required or keep turning clients away. Only the counters tell
     /// whether servers of weight 0 get the clients.
     pub(crate) fn failing_backends(&self) -> BTreeSet<&String> {
-        let mut failing: BTreeSet<&String> = self.down_as_empty().chain(self.rejecting_backends()).collect();
-        if let Some(ProxiesDown { backends, .. }) = &self.checkup.proxies_down {
+        let mut failing: BTreeSet<&String> =
+            self.backends_down_as_empty().chain(self.rejecting_backends()).collect();
+        if let Some(ProxyStates { backends, .. }) = &self.health_summary.proxies_down {
             failing.extend(backends.down.difference(&backends.weightless).chain(&backends.unpublished));
             // A rule that denies by `nbsrv` leaves no trace in the backend's counters.
             if !backends.weightless.is_empty() && self.turns_most_clients_away() {
@@ -254,23 +266,23 @@ impl Engine {
         failing
     }
 
-    fn down_as_empty(&self) -> impl Iterator<Item = &String> {
+    fn backends_down_as_empty(&self) -> impl Iterator<Item = &String> {
         self.declared.iter().filter_map(|entry| match &entry.part {
-            Part::Backend(name) if entry.is_down_as_empty() => Some(name),
+            ServicePart::Backend(name) if entry.is_down_as_empty() => Some(name),
             _ => None,
         })
     }
 
     /// Describes the frontends and backends that do not work, whatever HAProxy calls them. Empty if there is none.
     pub(crate) fn why_proxies_fail(&self) -> String {
-        let Some(down) = &self.checkup.proxies_down else { return String::new() };
+        let Some(down) = &self.health_summary.proxies_down else { return String::new() };
         let mut hidden = BTreeMap::new();
         for (name, history) in self.rejections.rejecting(self.now) {
             if let Some(cause) = history.cause() {
                 hidden.insert(name, format!("backend {name} turns most requests away, because {cause}"));
             }
         }
-        for name in self.down_as_empty() {
+        for name in self.backends_down_as_empty() {
             hidden.insert(name, format!("backend {name} has no server configured"));
         }
         let reasons = [truncate(&Vec::from_iter(hidden.into_values()).join(", ")), down.why.clone()];
@@ -281,7 +293,7 @@ impl Engine {
     /// HAProxy without any working backend is unlikely to be idle on purpose.
     pub fn failing_proxies(&self) -> usize {
         let is_suspect = self
-            .checkup
+            .health_summary
             .proxies_down
             .as_ref()
             .is_some_and(|down| down.is_total || down.has_disabled_frontend);
@@ -290,12 +302,12 @@ impl Engine {
 
     /// Returns true if HAProxy runs, but probably serves nobody.
     pub(crate) fn is_haproxy_useless(&self) -> bool {
-        let Some(down) = &self.checkup.proxies_down else { return false };
+        let Some(down) = &self.health_summary.proxies_down else { return false };
         if !down.is_total {
             return false;
         }
         down.has_disabled_frontend
-            || self.without_servers() == Some(WithoutServers::TurnedAway)
+            || self.no_server_outcome() == Some(NoServerOutcome::TurnedAway)
             || !self.failing_backends().is_empty()
     }
 }
@@ -306,15 +318,21 @@ mod tests {
 
     /// Each reading is a second, whether the backend is up, its requests, and how many of them it has turned away.
     fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {
-        let (mut rejections, mut now) = (Rejections::default(), Time::from_millis(0));
+        let (mut rejections, mut now) = (ClientRejections::default(), Time::from_millis(0));
         for (second, is_up, requests, turned_away) in readings {
             let counters =
-                [("app".to_owned(), Counters { requests, turned_away, ..Counters::default() })].into();
-            let backends =
-                Backends { up: is_up.then(|| "app".to_owned()).into_iter().collect(), ..Backends::default() };
-            let down = ProxiesDown { counters, backends, ..ProxiesDown::default() };
+                [("app".to_owned(), BackendCounters { requests, turned_away, ..BackendCounters::default() })]
+                    .into();
+            let backends = BackendStates {
+                up: is_up.then(|| "app".to_owned()).into_iter().collect(),
+                ..BackendStates::default()
+            };
+            let down = ProxyStates { counters, backends, ..ProxyStates::default() };
             now = Time::from_millis(second * 1000);
-            rejections.on_checkup(now, &Checkup { proxies_down: Some(down), ..Checkup::default() });
+            rejections.on_health_summary(
+                now,
+                &HealthSummary { proxies_down: Some(down), ..HealthSummary::default() },
+            );
         }
         rejections.rejecting(now).count() == 1
     }

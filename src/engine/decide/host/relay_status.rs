@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::decide::timing::{ADDRESS_LINGER, CUT_OFF_GRACE, ELASTIC_IP_LAG};
 use crate::decide::{Engine, RelayReport};
-use vipd_model::{Name, Routing, Time};
+use vipd_model::{Name, RoutingMode, Time};
 
 /// The relay state of one member, as seen by the local member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayStatus {
     /// The number of connections that the member still serves as a former owner, and the deadline at which any that
     /// remain are reset. With zonal routing there is no deadline.
-    pub remaining: Option<(u64, Option<Time>)>,
+    pub remaining_connections: Option<(u64, Option<Time>)>,
     /// Whether client packets arrive at the member's host.
     pub has_traffic: bool,
     /// Where the member's host forwards new connections.
@@ -23,7 +23,7 @@ pub struct RelayStatus {
 impl Engine {
     /// Returns the reason why a planned move from this member to `to` would reset the open connections, or `None` if
     /// they would survive.
-    pub fn resets_connections(&self, to: &Name) -> Option<String> {
+    pub fn why_move_resets_connections(&self, to: &Name) -> Option<String> {
         let (me, view) = (&self.settings.me, self.relay.view());
         if self.settings.vips.is_empty() {
             return None;
@@ -34,7 +34,7 @@ impl Engine {
         if let Some(why) = &view.problem {
             return Some(format!("{me} cannot keep them: {why}"));
         }
-        if self.checkup.is_frozen {
+        if self.health_summary.is_frozen {
             return Some(format!("HAProxy on {me} is unhealthy"));
         }
         if let Some(why) = self.ineligible_apart_from_drain() {
@@ -46,7 +46,7 @@ impl Engine {
             Some(Some(RelayReport { problem: Some(why), .. })) => {
                 Some(format!("{to} cannot forward them: {why}"))
             }
-            Some(_) if view.probed.get(to).is_some_and(|probed| probed.is_silent()) => {
+            Some(_) if view.tunnel_probes.get(to).is_some_and(|probed| probed.is_silent()) => {
                 let peer = self.raft.member(to).map_or_default(|member| member.peer.as_str());
                 let port = peer.rsplit(':').next().unwrap_or_default();
                 Some(format!(
@@ -61,10 +61,10 @@ impl Engine {
     /// Says why this member resets the connections that it still has, at the moment at which it does so.
     pub fn why_connections_end(&self) -> String {
         let me = &self.settings.me;
-        if self.checkup.is_frozen {
+        if self.health_summary.is_frozen {
             return format!("HAProxy on {me} does not answer");
         }
-        if self.raft.removed.is_some() {
+        if self.raft.removal_index.is_some() {
             return format!("{me} has left the cluster");
         }
         let Some(owner) = self.ledger.owner().filter(|owner| *owner != me) else {
@@ -74,18 +74,19 @@ impl Engine {
         if limit_s > 0 && self.relay.has_outstayed_limit(self.now, me) {
             return format!("relay.limit_s ({limit_s} s) has passed since {me} lost the VIP");
         }
-        self.resets_connections(owner)
+        self.why_move_resets_connections(owner)
             .unwrap_or_else(|| format!("{owner} has the VIP, and passes no packets on to {me}"))
     }
 
     /// Returns the relay state to report to the other members, or `None` if the relay is disabled on this member.
     pub(crate) fn relay_report(&self, now: Time) -> Option<RelayReport> {
-        let open = self.remaining(now, &self.settings.me).map_or(0, |(connections, _)| connections);
+        let open =
+            self.remaining_connections(now, &self.settings.me).map_or(0, |(connections, _)| connections);
         let view = self.relay.view();
-        let silent = view.probed.iter().filter(|(_, probed)| probed.is_silent());
+        let silent = view.tunnel_probes.iter().filter(|(_, probed)| probed.is_silent());
         let report = RelayReport {
             problem: view.problem.clone(),
-            open,
+            open_connections: open,
             unreached: silent.map(|(name, _)| name.clone()).collect(),
             is_idle: self.relay.has_no_connections(),
         };
@@ -104,7 +105,7 @@ impl Engine {
 
     /// Returns true if the routing is zonal and this member has counted its connections since losing its last route.
     pub(crate) fn has_counted_connections(&self) -> bool {
-        self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
+        self.routing() == RoutingMode::Zonal && self.relay.zonal_connections().is_some()
     }
 
     /// Returns true if the clients of an Elastic IP may arrive here, also just after it has left.
@@ -113,7 +114,7 @@ impl Engine {
     }
 
     pub(crate) fn has_had_elastic_ip_within(&self, span: Duration) -> bool {
-        self.had_elastic_ip.is_some_and(|at| self.now.since(at) < span)
+        self.had_elastic_ip_at.is_some_and(|at| self.now.since(at) < span)
     }
 
     pub fn relay_status(&self, now: Time, name: &Name) -> RelayStatus {
@@ -123,18 +124,18 @@ impl Engine {
             self.relay.view().state_of(name).is_some_and(|state| state.has_traffic)
         };
         RelayStatus {
-            remaining: self.remaining(now, name),
+            remaining_connections: self.remaining_connections(now, name),
             has_traffic,
             forwards_to: self.forwarding_target(name).cloned(),
             is_stalled: self.relay.has_stalled(name),
         }
     }
 
-    fn remaining(&self, now: Time, name: &Name) -> Option<(u64, Option<Time>)> {
-        if self.routing() == Routing::Zonal {
+    fn remaining_connections(&self, now: Time, name: &Name) -> Option<(u64, Option<Time>)> {
+        if self.routing() == RoutingMode::Zonal {
             let connections = match self.peers.get(name) {
                 _ if *name == self.settings.me => self.relay.zonal_connections()? as u64,
-                Some(peer) if self.relay.asks(name) => peer.relay.as_ref()?.open,
+                Some(peer) if self.relay.is_holder(name) => peer.relay.as_ref()?.open_connections,
                 _ => return None,
             };
             return (connections > 0).then_some((connections, None));
@@ -145,10 +146,10 @@ impl Engine {
             let (until, peer) = (self.relay.serves_until(now, name)?, self.peers.get(name)?);
             // If the member has stopped reporting, keep using its last connection count for as long as packets are
             // forwarded to its host.
-            if !peer.reachable && !self.relay.asks(name) {
+            if !peer.is_reachable && !self.relay.is_holder(name) {
                 return None;
             }
-            (peer.relay.as_ref()?.open, until)
+            (peer.relay.as_ref()?.open_connections, until)
         };
         (connections > 0).then_some((connections, Some(until)))
     }
@@ -173,16 +174,16 @@ impl Engine {
         let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
             let is_able = peer.relay.as_ref().is_some_and(|report| report.problem.is_none());
             let is_cut_off =
-                relay.view().probed.get(owner).is_some_and(|probed| probed.silence() >= CUT_OFF_GRACE);
+                relay.view().tunnel_probes.get(owner).is_some_and(|probed| probed.silence() >= CUT_OFF_GRACE);
             // If the local setup has failed, the rules of an earlier process may still work. The owner's probes show that.
             let lacks_rules = relay.view().problem.is_some()
                 && peer.relay.as_ref().is_some_and(|report| report.unreached.contains(me));
-            !peer.reachable || (is_able && !is_cut_off && !lacks_rules)
+            !peer.is_reachable || (is_able && !is_cut_off && !lacks_rules)
         });
         let serves = !self.addresses.is_empty()
             && !relay.has_haproxy_stayed_frozen(now)
             && self.ineligible_apart_from_drain().is_none();
-        let takes_part = self.raft.removed.is_none() && owner_takes_part;
+        let takes_part = self.raft.removal_index.is_none() && owner_takes_part;
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(until)
     }
 
@@ -195,7 +196,7 @@ impl Engine {
     /// Whether vipd may exit and leave the address on the interface. That is safe if no route leads here and the kernel
     /// will remove the address by itself. With zonal routing, vipd also leaves the address behind if a route may still
     /// lead here, because that route's clients need it.
-    pub(crate) fn may_end_with_address(&self, now: Time) -> bool {
+    pub(crate) fn may_exit_with_address(&self, now: Time) -> bool {
         if self.has_zonal_address() {
             return !self.has_left_zone() || self.has_limited_addresses();
         }
@@ -208,10 +209,10 @@ impl Engine {
     /// assume that the host forwards only while a leader sends directions to its kernel. With single routing, that
     /// leader must also be the forwarding target.
     pub(crate) fn forwarding_target(&self, host: &Name) -> Option<&Name> {
-        if self.routing() == Routing::Zonal {
+        if self.routing() == RoutingMode::Zonal {
             return self.relay.substitute_for(host);
         }
-        let target = self.relay.taker_for(host)?;
+        let target = self.relay.forward_target_for(host)?;
         let is_directed = self.is_reachable(host) || self.raft.leader_name() == Some(target);
         (*host == self.settings.me || (is_directed && self.relay.reaches(&self.peers, host)))
             .then_some(target)

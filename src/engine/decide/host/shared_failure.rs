@@ -12,20 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::decide::timing::{LONGEST_SPREAD, READING_DELAY, REPORT_TIMEOUT, TEMPLATE_SPREAD, UNKNOWN_SPREAD};
-use crate::decide::{Engine, Peer};
+use crate::decide::{Engine, PeerReport};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Declared, DeclaredPart, Lack, Part, PartState, SERVER_SPREAD, Time};
+use vipd_model::{
+    DeclaredService, DeclaredServicePart, PartFault, SERVER_SPREAD, ServicePart, ServicePartState, Time,
+};
 
 /// Tracks how long this member's HAProxy has served less than that of a healthy member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Outdone {
+pub(crate) struct ProxyShortfall {
     /// When the difference began, whatever its cause.
     since: Option<Time>,
     /// For each spread, when a difference with that spread began. An empty backend is not among them.
     failures: BTreeMap<Duration, Time>,
 }
 
-impl Outdone {
+impl ProxyShortfall {
     pub(crate) fn has_begun(&self) -> bool {
         self.since.is_some()
     }
@@ -40,28 +42,29 @@ impl Outdone {
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
-pub(crate) struct Proxies<'a> {
+pub(crate) struct ProxyHealth<'a> {
     pub are_all_down: bool,
     pub has_server: Option<bool>,
-    declared: &'a Declared,
+    declared: &'a DeclaredService,
     pub others_down: &'a BTreeSet<String>,
     pub on_backups: &'a BTreeSet<String>,
 }
 
-impl<'a> Proxies<'a> {
-    fn of_report(report: &'a Peer) -> Option<Self> {
+impl<'a> ProxyHealth<'a> {
+    fn of_report(report: &'a PeerReport) -> Option<Self> {
         report.proxies_down.map(|_| Self {
             are_all_down: report.are_all_proxies_down,
             has_server: report.has_server,
             declared: &report.declared,
-            others_down: &report.others_down,
+            others_down: &report.other_backends_down,
             on_backups: &report.on_backups,
         })
     }
 
     /// The required backends that are down here, and work on `other`.
-    fn backends_lost_to(self, other: Self) -> impl Iterator<Item = &'a DeclaredPart> {
-        let failed = self.declared.iter().filter(|entry| entry.state == PartState::Lacking(Lack::Down));
+    fn backends_lost_to(self, other: Self) -> impl Iterator<Item = &'a DeclaredServicePart> {
+        let failed =
+            self.declared.iter().filter(|entry| entry.state == ServicePartState::Lacking(PartFault::Down));
         failed.filter(move |here| other.declared.get(&here.part).is_some_and(|there| there.replaces(here)))
     }
 
@@ -72,8 +75,8 @@ impl<'a> Proxies<'a> {
     /// Returns true if an empty required backend may be all that `other` has over this member. Without that backend's servers,
     /// a single idle backend that is down looks like a total failure.
     fn are_only_emptier_than(self, other: Self) -> bool {
-        self.declared.iter().any(DeclaredPart::is_emptied)
-            && self.backends_lost_to(other).all(DeclaredPart::is_emptied)
+        self.declared.iter().any(DeclaredServicePart::is_emptied)
+            && self.backends_lost_to(other).all(DeclaredServicePart::is_emptied)
             && !self.are_frontends_down()
     }
 
@@ -95,20 +98,20 @@ impl<'a> Proxies<'a> {
 }
 
 impl Engine {
-    pub(crate) fn next_outdone(&self, now: Time) -> Outdone {
-        let Some(ours) = self.own_proxies() else { return Outdone::default() };
+    pub(crate) fn next_proxy_shortfall(&self, now: Time) -> ProxyShortfall {
+        let Some(ours) = self.own_proxy_health() else { return ProxyShortfall::default() };
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
         let mut is_outdone = false;
         let mut spreads = BTreeSet::new();
-        for other in self.serving_more(ours, |peer| self.keeps_wait_running(peer, now)) {
+        for other in self.peers_serving_more(ours, |peer| self.keeps_wait_running(peer, now)) {
             is_outdone = true;
             if is_total_failure || !ours.are_only_emptier_than(other) {
                 spreads.extend(self.spreads(ours, other));
             }
         }
-        let since = |spread| (spread, self.outdone.failures.get(&spread).copied().unwrap_or(now));
-        Outdone {
-            since: is_outdone.then(|| self.outdone.since.unwrap_or(now)),
+        let since = |spread| (spread, self.proxy_shortfall.failures.get(&spread).copied().unwrap_or(now));
+        ProxyShortfall {
+            since: is_outdone.then(|| self.proxy_shortfall.since.unwrap_or(now)),
             failures: spreads.into_iter().map(since).collect(),
         }
     }
@@ -117,7 +120,7 @@ impl Engine {
     ///
     /// The other HAProxy's "up" is proof only once it has checked the servers again. Only a cluster with Elastic IPs waits
     /// for that, because a needless move costs other clusters no connection.
-    fn spreads(&self, ours: Proxies<'_>, other: Proxies<'_>) -> Vec<Duration> {
+    fn spreads(&self, ours: ProxyHealth<'_>, other: ProxyHealth<'_>) -> Vec<Duration> {
         if self.settings.elastic_ips.is_empty()
             || ours.are_frontends_down()
             || mutant::on(Mutant::CheckInterval)
@@ -126,7 +129,7 @@ impl Engine {
         }
         let mut spreads = Vec::new();
         for lost in ours.backends_lost_to(other).filter(|lost| !lost.is_emptied()) {
-            if let Part::Backend(name) = &lost.part {
+            if let ServicePart::Backend(name) = &lost.part {
                 spreads.push(self.spread_of(name, other.on_backups.contains(name)));
             }
         }
@@ -141,16 +144,16 @@ impl Engine {
     /// Returns how much later the other members may notice what has failed this member's health check. A health page that
     /// tests `nbsrv` fails with a required backend, and then has that backend's spread.
     pub(crate) fn failure_spread(&self) -> Duration {
-        let spread = self.checkup.spread;
+        let spread = self.health_summary.spread;
         if spread.is_zero() || self.settings.elastic_ips.is_empty() {
             return spread;
         }
-        let down = self.checkup.proxies_down.iter().flat_map(|down| &down.backends.down);
+        let down = self.health_summary.proxies_down.iter().flat_map(|down| &down.backends.down);
         down.map(|name| self.spread_of(name, self.is_on_backups_elsewhere(name))).fold(spread, Duration::max)
     }
 
     fn is_on_backups_elsewhere(&self, backend: &str) -> bool {
-        self.peers.values().any(|peer| peer.reachable && peer.on_backups.contains(backend))
+        self.peers.values().any(|peer| peer.is_reachable && peer.on_backups.contains(backend))
     }
 
     /// Returns how long another member may need to notice that `backend` has failed. If that member `is_on_backups`, only
@@ -164,14 +167,14 @@ impl Engine {
         }
     }
 
-    /// Returns true if the wait of [`Outdone`] goes on against `peer`.
+    /// Returns true if the wait of [`ProxyShortfall`] goes on against `peer`.
     ///
     /// At a handover the former owner may take its followers for exited until their next reports. An Elastic IP or a zone's
     /// table must not wait twice for that, so their member ignores a short gap. Any other member restarts its wait.
     /// Otherwise a standby would turn unhealthy as soon as a restarted vipd reports, and the VIP could move twice.
-    fn keeps_wait_running(&self, peer: &Peer, now: Time) -> bool {
+    fn keeps_wait_running(&self, peer: &PeerReport, now: Time) -> bool {
         let may_hold_resources = self.ledger.assignment.may_lead_to(&self.settings.me);
-        peer.reachable || (may_hold_resources && now.since(peer.heard) < REPORT_TIMEOUT)
+        peer.is_reachable || (may_hold_resources && now.since(peer.received_at) < REPORT_TIMEOUT)
     }
 
     /// Returns true if this member's health check failed so recently that the other members may not have noticed the
@@ -185,30 +188,31 @@ impl Engine {
     pub(crate) fn proxy_problem(&self) -> Option<String> {
         let spread_of_empty =
             if self.settings.elastic_ips.is_empty() { SERVER_SPREAD } else { TEMPLATE_SPREAD };
-        let is_due = self.outdone.is_proven(self.now, spread_of_empty);
+        let is_due = self.proxy_shortfall.is_proven(self.now, spread_of_empty);
         // The wait may outlast a gap in the reports, but only a reachable member makes this one unhealthy.
-        (is_due && self.own_proxies().is_some_and(|ours| self.has_better_rival(ours)))
+        (is_due && self.own_proxy_health().is_some_and(|ours| self.does_peer_serve_more(ours)))
             .then(|| self.why_proxies_fail())
     }
 
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
     /// enough: a member that lacks one address is unhealthy, but still serves its other addresses.
-    pub(crate) fn shows_failure(&self, report: &Peer) -> bool {
-        let lacks_backend = || Proxies::of_report(report).is_some_and(|proxies| self.is_outdone(proxies));
-        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable() || lacks_backend())
+    pub(crate) fn shows_failure(&self, report: &PeerReport) -> bool {
+        let lacks_backend =
+            || ProxyHealth::of_report(report).is_some_and(|proxies| self.has_proxy_shortfall(proxies));
+        report.health.is_unhealthy() && (!report.serves_some || report.has_closed_port() || lacks_backend())
     }
 
     /// Returns true if `proxies` fall short of those of a healthy member that may own the VIP.
-    fn is_outdone(&self, proxies: Proxies<'_>) -> bool {
+    fn has_proxy_shortfall(&self, proxies: ProxyHealth<'_>) -> bool {
         let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
-        let ours = self.own_proxies();
-        self.has_better_rival(proxies)
+        let ours = self.own_proxy_health();
+        self.does_peer_serve_more(proxies)
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
-    pub(crate) fn own_proxies(&self) -> Option<Proxies<'_>> {
-        let down = self.checkup.proxies_down.as_ref()?;
-        Some(Proxies {
+    pub(crate) fn own_proxy_health(&self) -> Option<ProxyHealth<'_>> {
+        let down = self.health_summary.proxies_down.as_ref()?;
+        Some(ProxyHealth {
             are_all_down: down.is_total,
             has_server: down.backends.has_server,
             declared: &self.declared,
@@ -217,24 +221,24 @@ impl Engine {
         })
     }
 
-    fn has_better_rival(&self, proxies: Proxies<'_>) -> bool {
-        self.serving_more(proxies, |peer| peer.reachable).next().is_some()
+    fn does_peer_serve_more(&self, proxies: ProxyHealth<'_>) -> bool {
+        self.peers_serving_more(proxies, |peer| peer.is_reachable).next().is_some()
     }
 
     /// Returns the proxies of the other members that serve more than `proxies`. Only members count that are present, not
     /// unhealthy, and allowed to own the VIP.
-    fn serving_more(
+    fn peers_serving_more(
         &self,
-        proxies: Proxies<'_>,
-        is_present: impl Fn(&Peer) -> bool,
-    ) -> impl Iterator<Item = Proxies<'_>> {
+        proxies: ProxyHealth<'_>,
+        is_present: impl Fn(&PeerReport) -> bool,
+    ) -> impl Iterator<Item = ProxyHealth<'_>> {
         self.peers.iter().filter_map(move |(name, peer)| {
             let may_own =
                 !self.ledger.drained.contains(name) && !self.is_witness(name) && peer.ineligible.is_none();
             if !may_own || !is_present(peer) || peer.health.is_unhealthy() {
                 return None;
             }
-            Proxies::of_report(peer).filter(|other| proxies.fall_short_of(*other))
+            ProxyHealth::of_report(peer).filter(|other| proxies.fall_short_of(*other))
         })
     }
 }

@@ -7,18 +7,18 @@ use crate::decide::timing::REJECTION_MEMORY;
 use vipd_model::Time;
 
 /// The number of readings in which clients have to fail. A stray request and its retry make only two.
-const READINGS_MIN: u32 = 3;
+const STREAK_READINGS_MIN: u32 = 3;
 
 /// A number of clients, and how many of them were answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tally {
-    pub asked: u64,
+pub struct RequestTally {
+    pub total: u64,
     pub answered: u64,
 }
 
-impl Tally {
+impl RequestTally {
     pub fn failed(self) -> u64 {
-        self.asked.saturating_sub(self.answered)
+        self.total.saturating_sub(self.answered)
     }
 
     pub(crate) fn mostly_fails(self) -> bool {
@@ -27,7 +27,7 @@ impl Tally {
 
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
-            asked: self.asked.saturating_add(other.asked),
+            total: self.total.saturating_add(other.total),
             answered: self.answered.saturating_add(other.answered),
         }
     }
@@ -35,13 +35,13 @@ impl Tally {
 
 /// The readings of HAProxy's counters in which clients have failed, without a gap of [`REJECTION_MEMORY`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Streak {
+pub(crate) struct FailureStreak {
     pub first: Time,
     latest: Time,
     readings: u32,
 }
 
-impl Streak {
+impl FailureStreak {
     pub(crate) fn begin(now: Time) -> Self {
         Self { first: now, latest: now, readings: 0 }
     }
@@ -51,20 +51,20 @@ impl Streak {
         self.readings = self.readings.saturating_add(1);
     }
 
-    pub(crate) fn goes_on(self, now: Time) -> bool {
+    pub(crate) fn is_ongoing(self, now: Time) -> bool {
         now.since(self.latest) < REJECTION_MEMORY
     }
 
     pub(crate) fn has_lasted(self, span: Duration) -> bool {
-        self.readings >= READINGS_MIN && self.latest.since(self.first) >= span
+        self.readings >= STREAK_READINGS_MIN && self.latest.since(self.first) >= span
     }
 }
 
 /// What the readings of the last [`REJECTION_MEMORY`] have added to some counters.
 #[derive(Debug, Default)]
-pub(crate) struct Recent<T>(VecDeque<(Time, T)>);
+pub(crate) struct CounterWindow<T>(VecDeque<(Time, T)>);
 
-impl<T: Copy> Recent<T> {
+impl<T: Copy> CounterWindow<T> {
     pub(crate) fn forget_old(&mut self, now: Time) {
         self.0.retain(|(at, _)| now.since(*at) < REJECTION_MEMORY);
     }

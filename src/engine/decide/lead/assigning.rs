@@ -4,49 +4,51 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::owning::Owning;
-use super::proposal::Proposal;
-use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::standing::{Standing, Standings};
-use crate::decide::choice::place::assignees::{PossibleAssignees, ResourceState, Resources};
-use crate::decide::choice::place::assignment::{Assignees, Pool, Returns};
+use super::owning::OwningStage;
+use super::proposal::ProposalTimer;
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::evidence::standing::{MemberStanding, MemberStandings};
+use crate::decide::choice::place::assignees::{AssignableResources, PossibleAssignees, ResourceState};
+use crate::decide::choice::place::assignment::{ResourceAssignees, ResourcePool, ReturnPolicy};
 use crate::decide::choice::place::next_assignees::NextAssignees;
-use crate::decide::choice::place::reasons::Staying;
-use crate::decide::swaps::record::Progress;
+use crate::decide::choice::place::reasons::StayingClients;
+use crate::decide::swaps::record::SwapProgress;
 use crate::decide::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
-use crate::decide::{Effect, Engine, Notice, Now, Rationale};
-use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
+use crate::decide::{Effect, Engine, LogNotice, MoveRationale, StepTime};
+use crate::ledger::{
+    Assignment, Claim, Ledger, LedgerCommand, MoveKind, SwitchoverCause, SwitchoverReason, ZonalLayout,
+};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Epoch, Name, Observed, Resource, RouteKey, RouteTableId, Routing, Time, cut};
+use vipd_model::{Epoch, Name, ObservedRoute, RouteKey, RouteResource, RouteTableId, RoutingMode, Time, cut};
 
 /// The maximum length of the text that explains a reassignment. It is limited because a single log entry has to hold
 /// all route tables, plus up to one explanation per member.
 const REASON_MAX: usize = 200;
 
-/// The state that the owner needs to keep the assignment up to date. Each claim gets a new `Assigner`.
+/// The state that the owner needs to keep the assignment up to date. Each claim gets a new `RouteAssigner`.
 #[derive(Debug)]
-pub(crate) struct Assigner {
+pub(crate) struct RouteAssigner {
     epoch: Epoch,
     /// When the claim was applied.
     since: Time,
     is_first: bool,
     /// Why the Elastic IPs have to leave working assignees. Set from the request until EC2 accepts the new associations.
-    order: Option<String>,
+    rebalance_reason: Option<String>,
     /// The version and the assignees of the last adopted assignment. The owner points the routes at these assignees.
-    followed: (u64, Assignees),
+    adopted_assignment: (u64, ResourceAssignees),
     /// The time of the last review of the assignment, and the state of the members at that time.
-    reviewed: Option<(Time, PossibleAssignees)>,
+    last_review: Option<(Time, PossibleAssignees)>,
     /// Whether the last review found the ledger's assignment outdated.
     is_outdated: bool,
     /// The resources that the last review left in place, although they have a motive to move.
-    staying: Vec<Staying>,
+    staying_clients: Vec<StayingClients>,
     /// The moves of the proposals since the last adopted assignment, by resource and target.
-    proposed: BTreeMap<(Resource, Name), Rationale>,
-    assign: Proposal,
-    confirm: Proposal,
+    proposed_moves: BTreeMap<(RouteResource, Name), MoveRationale>,
+    assign_proposal: ProposalTimer,
+    confirm_proposal: ProposalTimer,
 }
 
-impl Assigner {
+impl RouteAssigner {
     /// Creates the state for a new claim. With single routing, the Elastic IPs follow the new owner if an operator
     /// requested the move, or if the move is a failback that the policy requires. A move that only has to take the clients
     /// off the previous owner leaves the Elastic IPs of a third member alone.
@@ -54,29 +56,29 @@ impl Assigner {
         let assignment = &ledger.assignment;
         let moved = ledger.last_move().filter(|moved| moved.epoch == claim.epoch);
         let is_ordered = match moved.and_then(|moved| moved.cause()) {
-            Some(Cause::Operator) => true,
-            Some(Cause::Drain | Cause::Membership | Cause::Return) => {
+            Some(SwitchoverCause::Operator) => true,
+            Some(SwitchoverCause::Drain | SwitchoverCause::Membership | SwitchoverCause::Return) => {
                 claim.previous.as_ref().is_some_and(|previous| assignment.has_member(previous))
             }
-            Some(Cause::Failback) => fails_back,
+            Some(SwitchoverCause::Failback) => fails_back,
             Some(_) | None => false,
         };
         Self {
             epoch: claim.epoch,
             since: now,
-            is_first: claim.kind == Kind::First,
-            order: if is_ordered && !assignment.is_zonal {
+            is_first: claim.kind == MoveKind::First,
+            rebalance_reason: if is_ordered && !assignment.is_zonal {
                 moved.map(|moved| moved.reason.clone())
             } else {
                 None
             },
-            followed: (assignment.version, assignment.assignees.clone()),
-            reviewed: None,
+            adopted_assignment: (assignment.version, assignment.assignees.clone()),
+            last_review: None,
             is_outdated: false,
-            staying: Vec::new(),
-            proposed: BTreeMap::new(),
-            assign: Proposal::new(now),
-            confirm: Proposal::new(now),
+            staying_clients: Vec::new(),
+            proposed_moves: BTreeMap::new(),
+            assign_proposal: ProposalTimer::new(now),
+            confirm_proposal: ProposalTimer::new(now),
         }
     }
 
@@ -84,23 +86,23 @@ impl Assigner {
         self.is_outdated
     }
 
-    pub(crate) fn staying(&self) -> &[Staying] {
-        &self.staying
+    pub(crate) fn staying_clients(&self) -> &[StayingClients] {
+        &self.staying_clients
     }
 
-    pub(crate) fn order(&mut self) {
-        (self.order, self.reviewed) = (Some(Reason::asked().text), None);
+    pub(crate) fn request_rebalance(&mut self) {
+        (self.rebalance_reason, self.last_review) = (Some(SwitchoverReason::by_operator().text), None);
     }
 
     /// Forces the assignment to be recomputed. Called when a swap or a read completes, because the result may change
     /// the assignment.
     pub(crate) fn review_again(&mut self) {
-        self.reviewed = None;
+        self.last_review = None;
     }
 
-    pub(crate) fn proposal_failed(&mut self, now: Time, command: &Command) {
-        for proposal in [&mut self.assign, &mut self.confirm] {
-            proposal.failed(now, command);
+    pub(crate) fn proposal_failed(&mut self, now: Time, command: &LedgerCommand) {
+        for proposal in [&mut self.assign_proposal, &mut self.confirm_proposal] {
+            proposal.on_failed(now, command);
         }
     }
 
@@ -112,73 +114,80 @@ impl Assigner {
         newer: &Assignment,
         me: &Name,
         out: &mut Vec<Effect>,
-    ) -> Option<BTreeSet<Resource>> {
-        if newer.version == self.followed.0 {
+    ) -> Option<BTreeSet<RouteResource>> {
+        if newer.version == self.adopted_assignment.0 {
             return None;
         }
         let (version, before) =
-            std::mem::replace(&mut self.followed, (newer.version, newer.assignees.clone()));
-        (self.reviewed, self.assign, self.confirm) = (None, Proposal::new(now), Proposal::new(now));
+            std::mem::replace(&mut self.adopted_assignment, (newer.version, newer.assignees.clone()));
+        (self.last_review, self.assign_proposal, self.confirm_proposal) =
+            (None, ProposalTimer::new(now), ProposalTimer::new(now));
         let is_in_history = newer.history.back().is_some_and(|entry| entry.version > version);
-        let mut moves: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
-        for Change { resource, from, to } in changes(&before, &newer.assignees, me) {
+        let mut moves: BTreeMap<(&Name, &Name), Vec<RouteResource>> = BTreeMap::new();
+        for AssigneeChange { resource, from, to } in changes(&before, &newer.assignees, me) {
             moves.entry((from, to)).or_default().push(resource.clone());
         }
         let (proposed, changed) =
-            (std::mem::take(&mut self.proposed), moves.values().flatten().cloned().collect());
+            (std::mem::take(&mut self.proposed_moves), moves.values().flatten().cloned().collect());
         for ((from, to), resources) in moves {
             let why =
                 merge(resources.iter().filter_map(|resource| proposed.get(&(resource.clone(), to.clone()))));
             let (from, to) = (from.clone(), to.clone());
-            out.push(Effect::Report(Notice::Reassigned { from, to, resources, why, is_in_history }));
+            out.push(Effect::Notify(LogNotice::Reassigned { from, to, resources, why, is_in_history }));
         }
         Some(changed)
     }
 
     /// Proposes a `Confirm` log entry, which records that EC2 shows each of `resources` pointing at its assigned
     /// member.
-    pub(crate) fn confirm(&mut self, now: Time, resources: Vec<Resource>, out: &mut Vec<Effect>) {
+    pub(crate) fn confirm(&mut self, now: Time, resources: Vec<RouteResource>, out: &mut Vec<Effect>) {
         if resources.is_empty() {
-            self.confirm = Proposal::new(now);
-        } else if self.confirm.is_due(now) {
-            out.push(self.confirm.propose(now, Command::Confirm { version: self.followed.0, resources }));
+            self.confirm_proposal = ProposalTimer::new(now);
+        } else if self.confirm_proposal.is_due(now) {
+            out.push(
+                self.confirm_proposal
+                    .propose(now, LedgerCommand::Confirm { version: self.adopted_assignment.0, resources }),
+            );
         }
     }
 }
 
 /// A resource that goes from one member to another.
-struct Change<'a> {
-    resource: &'a Resource,
+struct AssigneeChange<'a> {
+    resource: &'a RouteResource,
     from: &'a Name,
     to: &'a Name,
 }
 
 /// Compares two assignments. A resource that is not assigned follows the owner.
 fn changes<'a>(
-    before: &'a Assignees,
-    after: &'a Assignees,
+    before: &'a ResourceAssignees,
+    after: &'a ResourceAssignees,
     owner: &'a Name,
-) -> impl Iterator<Item = Change<'a>> {
-    let resources: BTreeSet<&Resource> = before.keys().chain(after.keys()).collect();
-    let assignee = move |assignees: &'a Assignees, resource| assignees.get(resource).unwrap_or(owner);
-    let change =
-        move |resource| Change { resource, from: assignee(before, resource), to: assignee(after, resource) };
+) -> impl Iterator<Item = AssigneeChange<'a>> {
+    let resources: BTreeSet<&RouteResource> = before.keys().chain(after.keys()).collect();
+    let assignee = move |assignees: &'a ResourceAssignees, resource| assignees.get(resource).unwrap_or(owner);
+    let change = move |resource| AssigneeChange {
+        resource,
+        from: assignee(before, resource),
+        to: assignee(after, resource),
+    };
     resources.into_iter().map(change).filter(|change| change.from != change.to)
 }
 
 /// Joins the rationales of several resources, without repeating a sentence.
-fn merge<'a>(rationales: impl Iterator<Item = &'a Rationale>) -> Rationale {
+fn merge<'a>(rationales: impl Iterator<Item = &'a MoveRationale>) -> MoveRationale {
     let (mut reasons, mut passed_over) = (BTreeSet::new(), BTreeSet::new());
     for rationale in rationales {
         reasons.insert(rationale.reason.as_str());
         passed_over.extend(rationale.passed_over.iter().cloned());
     }
-    Rationale { reason: Vec::from_iter(reasons).join("; "), passed_over: Vec::from_iter(passed_over) }
+    MoveRationale { reason: Vec::from_iter(reasons).join("; "), passed_over: Vec::from_iter(passed_over) }
 }
 
 /// The assignment that the ledger should have.
-pub(crate) struct Review {
-    routing: Routing,
+pub(crate) struct AssignmentReview {
+    routing: RoutingMode,
     zones: BTreeMap<RouteTableId, Name>,
     pub(crate) next: NextAssignees,
 }
@@ -187,9 +196,9 @@ impl Engine {
     /// Proposes a new assignment if the ledger's is outdated.
     pub(crate) fn review_assignment(
         &self,
-        now: Now,
-        facts: &Facts<'_>,
-        owning: &mut Owning,
+        now: StepTime,
+        facts: &PlacementFacts<'_>,
+        owning: &mut OwningStage,
         out: &mut Vec<Effect>,
     ) {
         if !self.has_lease(now.time) {
@@ -203,97 +212,112 @@ impl Engine {
         let is_reviewed = |(at, seen): &(Time, PossibleAssignees)| {
             *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
         };
-        let must_propose_again = assigner.is_outdated && assigner.assign.is_due(now.time);
-        if assigner.reviewed.as_ref().is_some_and(is_reviewed) && !must_propose_again {
+        let must_propose_again = assigner.is_outdated && assigner.assign_proposal.is_due(now.time);
+        if assigner.last_review.as_ref().is_some_and(is_reviewed) && !must_propose_again {
             return;
         }
-        let mut review = self.review(facts, &self.standings, owning, &members);
-        let is_moving = (owning.swaps().unconfirmed())
-            .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
+        let mut review = self.compute_assignment(facts, &self.standings, owning, &members);
+        let is_moving = (owning.swaps().unconfirmed()).any(|(route, record)| {
+            route.is_elastic() && record.progress() == Some(SwapProgress::NotAccepted)
+        });
         let (assigner, current) = (owning.assigner_mut(), &self.ledger.assignment);
-        assigner.reviewed = Some((now.time, members));
+        assigner.last_review = Some((now.time, members));
         assigner.is_outdated = (review.routing, &review.zones, &review.next.assignees)
             != (self.routing(), &current.zones, &current.assignees);
-        assigner.staying = std::mem::take(&mut review.next.staying);
+        assigner.staying_clients = std::mem::take(&mut review.next.staying);
         if !assigner.is_outdated && !is_moving {
-            assigner.order = None;
+            assigner.rebalance_reason = None;
         }
-        if assigner.is_outdated && assigner.assign.is_due(now.time) {
+        if assigner.is_outdated && assigner.assign_proposal.is_due(now.time) {
             out.push(self.propose_assignment(now, assigner, &review));
         }
     }
 
     /// Computes the next assignment. `facts` and `standings` may describe the cluster as an operator's order would leave it.
-    pub(crate) fn review(
+    pub(crate) fn compute_assignment(
         &self,
-        facts: &Facts<'_>,
-        standings: &Standings,
-        owning: &Owning,
+        facts: &PlacementFacts<'_>,
+        standings: &MemberStandings,
+        owning: &OwningStage,
         members: &PossibleAssignees,
-    ) -> Review {
+    ) -> AssignmentReview {
         let routing = self.next_routing(facts, owning.assigner());
-        let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
+        let zones = if routing == RoutingMode::Zonal { self.table_zones() } else { BTreeMap::new() };
         let mut next =
             facts.next_assignees(routing, standings, members, &self.resources(routing, &zones, owning));
-        let adopted =
-            if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Assignees::new() };
+        let adopted = if routing == RoutingMode::Zonal {
+            self.adopted_elastic_ips(owning)
+        } else {
+            ResourceAssignees::new()
+        };
         for (address, assignee) in adopted {
             let from = self.ledger.assignee_of(&address).unwrap_or(&self.settings.me);
             let reason = format!("somebody has moved an Elastic IP from {from} to another serving member");
-            next.moves.insert(address.clone(), Rationale::without_choice(reason));
+            next.moves.insert(address.clone(), MoveRationale::without_choice(reason));
             next.assignees.insert(address, assignee);
         }
-        Review { routing, zones, next }
+        AssignmentReview { routing, zones, next }
     }
 
     /// The log entry has one reason for each member that loses resources. The journal gets the rest once the entry is applied.
-    fn propose_assignment(&self, now: Now, assigner: &mut Assigner, review: &Review) -> Effect {
-        let (Review { routing, zones, next }, current) = (review, &self.ledger.assignment);
-        let mut losses: BTreeMap<&Name, Vec<Rationale>> = BTreeMap::new();
-        for Change { resource, from, to } in changes(&current.assignees, &next.assignees, &self.settings.me) {
-            let dropped = || Rationale::without_choice(self.describe_change(resource, *routing));
+    fn propose_assignment(
+        &self,
+        now: StepTime,
+        assigner: &mut RouteAssigner,
+        review: &AssignmentReview,
+    ) -> Effect {
+        let (AssignmentReview { routing, zones, next }, current) = (review, &self.ledger.assignment);
+        let mut losses: BTreeMap<&Name, Vec<MoveRationale>> = BTreeMap::new();
+        for AssigneeChange { resource, from, to } in
+            changes(&current.assignees, &next.assignees, &self.settings.me)
+        {
+            let dropped = || MoveRationale::without_choice(self.describe_change(resource, *routing));
             let why = next.moves.get(resource).cloned().unwrap_or_else(dropped);
-            assigner.proposed.insert((resource.clone(), to.clone()), why.clone());
+            assigner.proposed_moves.insert((resource.clone(), to.clone()), why.clone());
             losses.entry(from).or_default().push(why);
         }
-        let reason = |all: &[Rationale]| cut(&merge(all.iter()).reason, REASON_MAX);
-        let command = Command::Assign {
+        let reason = |all: &[MoveRationale]| cut(&merge(all.iter()).reason, REASON_MAX);
+        let command = LedgerCommand::Assign {
             epoch: assigner.epoch,
             version: current.version,
             at: now.wall,
             reasons: losses.iter().map(|(from, all)| ((*from).clone(), reason(all))).collect(),
-            layout: (*routing == Routing::Zonal).then(|| Layout::new(zones, &next.assignees)),
-            elastic_ips: if *routing == Routing::Single { next.assignees.clone() } else { Assignees::new() },
+            layout: (*routing == RoutingMode::Zonal).then(|| ZonalLayout::new(zones, &next.assignees)),
+            elastic_ips: if *routing == RoutingMode::Single {
+                next.assignees.clone()
+            } else {
+                ResourceAssignees::new()
+            },
         };
-        assigner.assign.propose(now.time, command)
+        assigner.assign_proposal.propose(now.time, command)
     }
 
     /// The reason for a resource that leaves the assignment, or has a new zone.
-    fn describe_change(&self, resource: &Resource, routing: Routing) -> String {
+    fn describe_change(&self, resource: &RouteResource, routing: RoutingMode) -> String {
         match resource {
             _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.into_str()),
-            Resource::Table(_) => "the route tables or their zones have changed".to_owned(),
-            Resource::ElasticIp(_) => "the Elastic IP has left vip.elastic_ips".to_owned(),
+            RouteResource::Table(_) => "the route tables or their zones have changed".to_owned(),
+            RouteResource::ElasticIp(_) => "the Elastic IP has left vip.elastic_ips".to_owned(),
         }
     }
 
     /// Returns the routing mode for the next assignment. The mode changes only when all reachable members, except
     /// witnesses, are configured for the new mode. Otherwise each new leader could switch modes while an operator is
     /// still editing the members' configuration files.
-    fn next_routing(&self, facts: &Facts<'_>, assigner: &Assigner) -> Routing {
-        let wanted = self.settings.tunable.routing;
+    fn next_routing(&self, facts: &PlacementFacts<'_>, assigner: &RouteAssigner) -> RoutingMode {
+        let wanted = self.settings.reloadable.routing;
         // Before switching to zonal routing, wait until all members are serving and the routes have been read, but no
         // longer than `OWNER_WAIT`. Otherwise the first assignment could leave out a member, or rewrite a route that is
         // already correct.
         let do_all_serve = self
             .standings
             .iter()
-            .all(|(_, record)| matches!(record.standing, Standing::SERVING | Standing::Leaving));
+            .all(|(_, record)| matches!(record.standing, MemberStanding::SERVING | MemberStanding::Leaving));
         let is_informed = do_all_serve && self.routes.observed_from(assigner.since).is_some();
         let may_begin =
-            (is_informed || self.now.since(assigner.since) >= OWNER_WAIT) && self.has_asked_for_zones();
-        let is_ready = wanted == Routing::Single || may_begin;
-        if is_ready && !facts.is_paused() && self.dissenters().next().is_none() {
+            (is_informed || self.now.since(assigner.since) >= OWNER_WAIT) && self.has_finished_zone_read();
+        let is_ready = wanted == RoutingMode::Single || may_begin;
+        if is_ready && !facts.is_paused() && self.peers_with_other_routing().next().is_none() {
             wanted
         } else {
             self.routing()
@@ -304,24 +328,24 @@ impl Engine {
     /// `can_assign`.
     fn resources(
         &self,
-        routing: Routing,
+        routing: RoutingMode,
         zones: &BTreeMap<RouteTableId, Name>,
-        owning: &Owning,
-    ) -> Resources {
-        let pool = |zone: &Name| Pool {
+        owning: &OwningStage,
+    ) -> AssignableResources {
+        let pool = |zone: &Name| ResourcePool {
             resources: zones
                 .iter()
                 .filter(|(_, of)| *of == zone)
-                .map(|(table, _)| Resource::Table(table.clone()))
+                .map(|(table, _)| RouteResource::Table(table.clone()))
                 .collect(),
-            locals: self
+            local_members: self
                 .standings
                 .iter()
                 .map(|(name, _)| name)
                 .filter(|name| self.is_in_zone(name, zone))
                 .cloned()
                 .collect(),
-            returns: Returns::WhenFit,
+            return_policy: ReturnPolicy::WhenFit,
         };
         let (mut states, current) = (BTreeMap::new(), &self.ledger.assignment);
         for route in self.managed_routes() {
@@ -344,13 +368,13 @@ impl Engine {
             }
         }
         let zones = zones.values().collect::<BTreeSet<_>>().into_iter().map(pool).collect();
-        Resources { states, zones, order: owning.assigner().order.clone() }
+        AssignableResources { states, zones, move_order: owning.assigner().rebalance_reason.clone() }
     }
 
-    fn resource_state(&self, route: &RouteKey, owning: &Owning) -> ResourceState {
+    fn resource_state(&self, route: &RouteKey, owning: &OwningStage) -> ResourceState {
         let (assignment, resource) = (&self.ledger.assignment, route.resource());
         let shown = self.observed().and_then(|observed| match observed.routes.get(route) {
-            Some(Observed::Active(Some(eni))) => self.member_behind(eni),
+            Some(ObservedRoute::Active(Some(eni))) => self.member_behind(eni),
             Some(_) | None => None,
         });
         // An unassigned Elastic IP is initially assigned to the member that it is associated with. If a call to move it
@@ -372,19 +396,19 @@ impl Engine {
         // read needs a call too, and the next read would cancel that one.
         let is_trusted =
             !owning.swaps().distrusts_read_of(route, self.now) || mutant::on(Mutant::CancelOnTrustedRead);
-        let is_open = is_current && is_trusted && is_waiting && owning.assigner().order.is_none();
+        let is_open = is_current && is_trusted && is_waiting && owning.assigner().rebalance_reason.is_none();
         let members = self.standings.iter().map(|(name, _)| name);
         // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
         // in place needs no API call, so the refusal is no reason to move it.
-        let mut refused = owning.refused().of(self.now, &resource);
+        let mut refused = owning.refused_targets().of(self.now, &resource);
         if route.is_elastic() && !owning.swaps().record(route).is_accepted() {
             refused.retain(|name| Some(name) != shown);
         }
         ResourceState {
             assignee: assignee.cloned(),
-            still_at: if is_open { shown.filter(is_former).cloned() } else { None },
-            refused: refused.into_iter().chain(blocked.cloned()).collect(),
-            barred: members
+            former_assignee: if is_open { shown.filter(is_former).cloned() } else { None },
+            refused_targets: refused.into_iter().chain(blocked.cloned()).collect(),
+            barred_targets: members
                 .filter(|name| route.is_elastic() && !self.can_receive(route, name))
                 .cloned()
                 .collect(),
@@ -396,24 +420,24 @@ impl Engine {
     /// Returns true if the Elastic IP `route` can be assigned under `routing`. Its first assignment waits for a read
     /// that shows where it is associated. A new cluster that is configured for zonal routing also waits until that mode
     /// is active, because redistributing the Elastic IPs later would reset connections.
-    fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
-        let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
+    fn can_assign(&self, route: &RouteKey, routing: RoutingMode, owning: &OwningStage) -> bool {
+        let is_early = routing == RoutingMode::Single && self.needs_first_assignment(owning.assigner());
         let is_known = self.ledger.assignment.assignees.contains_key(&route.resource());
         is_known || (self.is_read(route, owning) && !is_early)
     }
 
-    fn is_read(&self, route: &RouteKey, owning: &Owning) -> bool {
+    fn is_read(&self, route: &RouteKey, owning: &OwningStage) -> bool {
         self.routes.observed_from(owning.since()).is_some_and(|observed| observed.error_of(route).is_none())
     }
 
     /// Returns true if `route` is an Elastic IP that is about to be assigned for the first time. The owner does not
     /// change the address's association until it is assigned.
-    pub(crate) fn is_new_elastic_ip(&self, route: &RouteKey, owning: &Owning) -> bool {
-        let has_taker = self.routing() == Routing::Single
+    pub(crate) fn is_new_elastic_ip(&self, route: &RouteKey, owning: &OwningStage) -> bool {
+        let has_taker = self.routing() == RoutingMode::Single
             || self
                 .standings
                 .iter()
-                .any(|(name, record)| record.standing.takes() && self.can_receive(route, name));
+                .any(|(name, record)| record.standing.is_assignable() && self.can_receive(route, name));
         route.is_elastic()
             && !self.ledger.assignment.assignees.contains_key(&route.resource())
             && self.is_read(route, owning)
@@ -421,19 +445,19 @@ impl Engine {
     }
 
     /// Returns true if the owner of a new cluster should delay route changes until the first assignment is made.
-    pub(crate) fn needs_first_assignment(&self, assigner: &Assigner) -> bool {
-        let is_expected = assigner.is_first && self.settings.tunable.routing != self.routing();
+    pub(crate) fn needs_first_assignment(&self, assigner: &RouteAssigner) -> bool {
+        let is_expected = assigner.is_first && self.settings.reloadable.routing != self.routing();
         is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT
     }
 
     pub(crate) fn wants_assignment(&self) -> bool {
-        self.settings.tunable.routing == Routing::Zonal || !self.settings.elastic_ips.is_empty()
+        self.settings.reloadable.routing == RoutingMode::Zonal || !self.settings.elastic_ips.is_empty()
     }
 
     /// The reachable members whose `vip.routing` differs from the local one. Witnesses do not count.
-    fn dissenters(&self) -> impl Iterator<Item = &Name> {
-        let differs = |routing: Option<Routing>| routing != Some(self.settings.tunable.routing);
-        let peers = self.peers.iter().filter(move |(_, peer)| peer.reachable && differs(peer.routing));
+    fn peers_with_other_routing(&self) -> impl Iterator<Item = &Name> {
+        let differs = |routing: Option<RoutingMode>| routing != Some(self.settings.reloadable.routing);
+        let peers = self.peers.iter().filter(move |(_, peer)| peer.is_reachable && differs(peer.routing));
         peers.map(|(name, _)| name).filter(|name| !self.is_witness(name))
     }
 }
@@ -443,8 +467,8 @@ impl Engine {
     /// Whether routes are assigned to this member.
     pub fn is_assignee(&self) -> bool {
         let is_ours = |resource| self.ledger.assignee_of(&resource) == Some(&self.settings.me);
-        let mut tables = self.tables_with_repeats().cloned().map(Resource::Table);
-        let mut elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
+        let mut tables = self.tables_with_repeats().cloned().map(RouteResource::Table);
+        let mut elastic_ips = self.elastic_ips().iter().cloned().map(RouteResource::ElasticIp);
         (!self.settings.vips.is_empty() && tables.any(is_ours)) || elastic_ips.any(is_ours)
     }
 }

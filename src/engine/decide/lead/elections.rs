@@ -28,8 +28,8 @@ pub(crate) fn transfer_delay(sync: Duration) -> Duration {
 
 /// Backoff state for elections. Counts this member's votes since it last knew of a leader.
 #[derive(Debug)]
-pub struct Elections {
-    range: Backoff,
+pub struct ElectionBackoff {
+    pause_range: Backoff,
     /// The newest term in which this member has voted.
     term: Term,
     votes: u32,
@@ -38,12 +38,12 @@ pub struct Elections {
     transfer_ends: Time,
 }
 
-impl Elections {
+impl ElectionBackoff {
     /// Creates the state with no votes counted. The first pause is shorter than any election timeout, so it has no
     /// effect if the disk is fast.
     pub fn new(election_min: Duration) -> Self {
         let range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
-        Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
+        Self { pause_range: range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
     /// Pauses this member's campaigning after it has saved a vote for any candidate, including itself. `random` picks
@@ -55,7 +55,7 @@ impl Elections {
         self.term = term;
         self.votes = self.votes.saturating_add(1);
         let share = u32::try_from(random % 1_000).unwrap_or_default();
-        self.pause_ends = Some(now + self.range.after(self.votes) * share / 1_000);
+        self.pause_ends = Some(now + self.pause_range.delay_after(self.votes) * share / 1_000);
     }
 
     /// Delays our next election because the leadership is being transferred to another member. `sync` is how long that
@@ -72,7 +72,7 @@ impl Elections {
     /// Whether this member may ask a voter for its vote in a new election. `sync` is how long that voter's disk takes
     /// to sync. The pause between elections is extended by two such syncs: one that may be in progress, and one to save
     /// the vote.
-    pub fn may_ask(&self, now: Time, sync: Duration) -> bool {
+    pub fn may_request_vote(&self, now: Time, sync: Duration) -> bool {
         let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(ELECTION_PAUSE_MAX) * 2);
         now >= self.transfer_ends && (has_paused || mutant::on(Mutant::ElectionPause))
     }
@@ -87,39 +87,39 @@ mod tests {
     #[test]
     fn a_voter_waits_for_a_slow_transfer() {
         let now = Time::from_millis(10_000);
-        let mut elections = Elections::new(Duration::from_millis(100));
+        let mut elections = ElectionBackoff::new(Duration::from_millis(100));
         elections.on_transfer(now, Duration::from_millis(500));
         // The old leader's last append may come after its transfer.
         elections.on_leader_known();
-        assert!(!elections.may_ask(now + Duration::from_millis(2_499), FAST));
-        assert!(elections.may_ask(now + Duration::from_millis(2_500), FAST));
+        assert!(!elections.may_request_vote(now + Duration::from_millis(2_499), FAST));
+        assert!(elections.may_request_vote(now + Duration::from_millis(2_500), FAST));
     }
 
     #[test]
     fn a_candidate_waits_for_a_slow_voter() {
         let (now, sync) = (Time::from_millis(10_000), Duration::from_millis(600));
-        let mut elections = Elections::new(Duration::from_millis(100));
-        assert!(elections.may_ask(now, sync), "the first election does not wait");
+        let mut elections = ElectionBackoff::new(Duration::from_millis(100));
+        assert!(elections.may_request_vote(now, sync), "the first election does not wait");
         elections.on_vote_saved(Term(2), now, 0);
-        assert!(elections.may_ask(now, FAST));
-        assert!(!elections.may_ask(now + Duration::from_millis(1_199), sync));
-        assert!(elections.may_ask(now + Duration::from_millis(1_200), sync));
+        assert!(elections.may_request_vote(now, FAST));
+        assert!(!elections.may_request_vote(now + Duration::from_millis(1_199), sync));
+        assert!(elections.may_request_vote(now + Duration::from_millis(1_200), sync));
     }
 
     #[test]
     fn the_pause_grows_until_a_leader_is_known() {
         let (now, half) = (Time::from_millis(10_000), 500);
-        let mut elections = Elections::new(Duration::from_millis(100));
+        let mut elections = ElectionBackoff::new(Duration::from_millis(100));
         for (term, pause_ms) in (1..).map(Term).zip([25, 50, 100, 200, 400, 500, 500]) {
             // A candidate asks each voter in the same term, so repeated calls must count once.
             elections.on_vote_saved(term, now, half);
             elections.on_vote_saved(term, now, half);
-            assert!(!elections.may_ask(now + Duration::from_millis(pause_ms - 1), FAST));
-            assert!(elections.may_ask(now + Duration::from_millis(pause_ms), FAST));
+            assert!(!elections.may_request_vote(now + Duration::from_millis(pause_ms - 1), FAST));
+            assert!(elections.may_request_vote(now + Duration::from_millis(pause_ms), FAST));
         }
         elections.on_leader_known();
-        assert!(elections.may_ask(now, FAST));
+        assert!(elections.may_request_vote(now, FAST));
         elections.on_vote_saved(Term(8), now, half);
-        assert!(elections.may_ask(now + Duration::from_millis(25), FAST));
+        assert!(elections.may_request_vote(now + Duration::from_millis(25), FAST));
     }
 }

@@ -5,7 +5,7 @@
 //! immediately, and the others follow at staggered intervals.
 
 use crate::decide::timing::CANDIDATE_STAGGER;
-use crate::decide::{Effect, Engine, Notice, Role};
+use crate::decide::{Effect, Engine, LogNotice, RaftRole};
 use vipd_model::Term;
 
 impl Engine {
@@ -13,16 +13,16 @@ impl Engine {
     /// the VIP, or whose HAProxy is unhealthy, waits for its election timeout instead. While the leader only restarts,
     /// nobody asks.
     pub(crate) fn on_leader_died(&self, term: Term, out: &mut Vec<Effect>) {
-        let follows = term == self.raft.term && self.raft.role == Role::Follower;
-        if self.other_restarts.holds_elections() {
+        let follows = term == self.raft.term && self.raft.role == RaftRole::Follower;
+        if self.peer_restarts.holds_elections() {
             return;
         }
         let is_member = self.raft.member(&self.settings.me).is_some();
         if !follows || !is_member || self.ineligible().is_some() || self.serves_nobody() {
             return;
         }
-        let place = u32::try_from(self.facts().place_among_followers()).unwrap_or(u32::MAX);
-        out.push(Effect::Report(Notice::LeaderDied { term, place }));
+        let place = u32::try_from(self.facts().campaign_position()).unwrap_or(u32::MAX);
+        out.push(Effect::Notify(LogNotice::LeaderDied { term, place }));
         out.push(Effect::Campaign { term, after: CANDIDATE_STAGGER * place });
     }
 }

@@ -10,16 +10,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::decide::choice::evidence::members::{MemberState, Members};
-use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::evidence::members::{MemberState, MemberStates};
+use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::timing::{RESTART_CONFIRMATION, RESTART_WAIT};
-use crate::decide::{Effect, Engine, Notice, Peer, Role, Stage};
+use crate::decide::{Effect, Engine, LogNotice, OwnershipStage, PeerReport, RaftRole};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Name, OnQuorumLoss, Routing, Term, Time};
+use vipd_model::{Name, QuorumLossPolicy, RoutingMode, Term, Time};
 
 /// The restart of the local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Restart {
+pub(crate) enum RestartPhase {
     /// The member reports its restart since this time, and goes on as usual.
     Announced(Time),
     /// The others wait. The permit stays closed, and the process exits.
@@ -28,59 +28,59 @@ pub(crate) enum Restart {
 
 /// Why a member hands its clients over, although it is only restarted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoRestart {
+pub enum RestartObstacle {
     #[error("this member has no route")]
     NoClients,
     #[error("this member is unhealthy or drained")]
-    Unfit,
+    UnhealthyOrDrained,
     #[error("vip.lifetime_s or policy.on_quorum_loss would remove the VIP meanwhile")]
     AddressExpires,
     #[error("no other member reaches a service port of this one")]
-    Unprobed,
+    PortsUnreachable,
     #[error("the routes need an owner meanwhile, or the cluster has no majority")]
-    Unsettled,
+    OwnerNeeded,
     #[error("another member has not confirmed that it waits")]
     Unconfirmed,
 }
 
 /// Why the wait for another member has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WaitEnd {
-    Back,
+pub enum RestartWaitOutcome {
+    Returned,
     /// The member reports that it is unhealthy, or that it stops after all.
     Withdrawn,
     PortsClosed,
-    Overdue,
+    TimedOut,
 }
 
 /// The restarts of other members for which this one waits.
 #[derive(Debug, Default)]
-pub(crate) struct OtherRestarts {
-    waits: BTreeMap<Name, Wait>,
+pub(crate) struct PeerRestarts {
+    waits: BTreeMap<Name, RestartWait>,
     holds_elections: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wait {
+struct RestartWait {
     since: Time,
     /// The term in which the restart was announced.
     term: Term,
 }
 
-impl OtherRestarts {
-    pub(crate) fn begin(&mut self, name: &Name, now: Time, term: Term, out: &mut Vec<Effect>) {
-        self.waits.insert(name.clone(), Wait { since: now, term });
-        out.push(Effect::Report(Notice::RestartAwaited(name.clone())));
+impl PeerRestarts {
+    pub(crate) fn begin_wait(&mut self, name: &Name, now: Time, term: Term, out: &mut Vec<Effect>) {
+        self.waits.insert(name.clone(), RestartWait { since: now, term });
+        out.push(Effect::Notify(LogNotice::RestartAwaited(name.clone())));
     }
 
-    pub(crate) fn end(&mut self, ended: Vec<(Name, WaitEnd)>, out: &mut Vec<Effect>) {
+    pub(crate) fn end_waits(&mut self, ended: Vec<(Name, RestartWaitOutcome)>, out: &mut Vec<Effect>) {
         for (name, why) in ended {
             self.waits.remove(&name);
-            out.push(Effect::Report(Notice::RestartWaitEnded(name, why)));
+            out.push(Effect::Notify(LogNotice::RestartWaitEnded(name, why)));
         }
     }
 
-    pub(crate) fn has(&self, name: &Name) -> bool {
+    pub(crate) fn is_waiting_for(&self, name: &Name) -> bool {
         self.waits.contains_key(name)
     }
 
@@ -102,64 +102,64 @@ impl OtherRestarts {
     }
 }
 
-impl Peer {
+impl PeerReport {
     /// Returns true if this report begins a restart. `before` is the member's previous report.
     pub(crate) fn announces_restart(&self, before: Option<&Self>) -> bool {
         let is_known = before.is_some_and(|before| before.is_restarting && !before.has_exited);
-        self.is_restarting && self.reachable && !self.has_exited && !is_known
+        self.is_restarting && self.is_reachable && !self.has_exited && !is_known
     }
 }
 
 /// The member that restarts.
 impl Engine {
     /// Returns the next state of a restart that was announced at `since`.
-    pub(crate) fn next_restart(&self, since: Time) -> Result<Restart, NoRestart> {
+    pub(crate) fn next_restart(&self, since: Time) -> Result<RestartPhase, RestartObstacle> {
         let members = self.members();
         self.check_restart(&members)?;
-        let missing = if !self.is_settled(&members) {
-            NoRestart::Unsettled
+        let missing = if !self.can_clients_do_without_vipd(&members) {
+            RestartObstacle::OwnerNeeded
         } else if !self.is_restart_confirmed(&members) {
-            NoRestart::Unconfirmed
+            RestartObstacle::Unconfirmed
         } else {
-            return Ok(Restart::Confirmed);
+            return Ok(RestartPhase::Confirmed);
         };
         if self.now.since(since) < RESTART_CONFIRMATION {
-            Ok(Restart::Announced(since))
+            Ok(RestartPhase::Announced(since))
         } else {
             Err(missing)
         }
     }
 
-    fn check_restart(&self, members: &Members<'_>) -> Result<(), NoRestart> {
+    fn check_restart(&self, members: &MemberStates<'_>) -> Result<(), RestartObstacle> {
         let me = &self.settings.me;
-        let has_zone = self.routing() == Routing::Zonal && self.ledger.assignment.has_member(me);
+        let has_zone = self.routing() == RoutingMode::Zonal && self.ledger.assignment.has_member(me);
         if self.ledger.owner() != Some(me) && !has_zone {
-            Err(NoRestart::NoClients)
-        } else if members.local.service() != Service::Healthy
+            Err(RestartObstacle::NoClients)
+        } else if members.local.grade() != ServiceGrade::Healthy
             || members.local.is_drained
-            || self.outdone.has_begun()
+            || self.proxy_shortfall.has_begun()
         {
-            Err(NoRestart::Unfit)
+            Err(RestartObstacle::UnhealthyOrDrained)
         } else if self.settings.address_lifetime.is_some()
-            || self.settings.tunable.on_quorum_loss != OnQuorumLoss::Hold
+            || self.settings.reloadable.on_quorum_loss != QuorumLossPolicy::Hold
         {
-            Err(NoRestart::AddressExpires)
+            Err(RestartObstacle::AddressExpires)
         } else if !members.answers_probes(me) {
-            Err(NoRestart::Unprobed)
+            Err(RestartObstacle::PortsUnreachable)
         } else {
             Ok(())
         }
     }
 
     /// Returns true if the clients need nothing from this member's vipd for now.
-    fn is_settled(&self, members: &Members<'_>) -> bool {
-        if !self.has_other_vips() {
+    fn can_clients_do_without_vipd(&self, members: &MemberStates<'_>) -> bool {
+        if !self.has_all_unrefused_vips() {
             return false;
         }
         if self.ledger.owner() != Some(&self.settings.me) {
             return true;
         }
-        let is_idle = matches!(&self.stage, Stage::Owning(owning) if !owning.swaps().is_busy());
+        let is_idle = matches!(&self.stage, OwnershipStage::Owning(owning) if !owning.swaps().is_busy());
         is_idle
             && self.has_lease(self.now)
             && !self.ledger.is_out_of_sync()
@@ -167,10 +167,12 @@ impl Engine {
             && self.do_assignees_serve(members)
     }
 
-    fn is_restart_confirmed(&self, members: &Members<'_>) -> bool {
+    fn is_restart_confirmed(&self, members: &MemberStates<'_>) -> bool {
         let mut running = members.others.iter().filter(|other| other.is_reporting() && !other.has_exited());
-        let confirms = |other: &MemberState<'_>| members.contact(other.name(), &self.settings.me).is_awaited;
-        running.all(confirms) && members.contacts_with(&self.settings.me).any(|contact| contact.is_awaited)
+        let confirms =
+            |other: &MemberState<'_>| members.contact(other.name(), &self.settings.me).is_restart_awaited;
+        running.all(confirms)
+            && members.contacts_with(&self.settings.me).any(|contact| contact.is_restart_awaited)
     }
 }
 
@@ -178,45 +180,54 @@ impl Engine {
 impl Engine {
     /// Returns true if some member waits for `name`. So a member also waits if it has missed the announcement, for example
     /// because it has restarted itself.
-    pub fn is_awaited(&self, name: &Name) -> bool {
-        let running = self.peers.values().filter(|peer| peer.reachable && !peer.has_exited);
+    pub fn is_restart_awaited(&self, name: &Name) -> bool {
+        let running = self.peers.values().filter(|peer| peer.is_reachable && !peer.has_exited);
         let mut contacts = running.filter_map(|peer| peer.contacts.get(name));
         *name != self.settings.me
-            && (self.other_restarts.has(name) || contacts.any(|contact| contact.is_awaited))
+            && (self.peer_restarts.is_waiting_for(name) || contacts.any(|contact| contact.is_restart_awaited))
     }
 
     /// Returns the waits that end now.
-    pub(crate) fn ended_waits(&self) -> Vec<(Name, WaitEnd)> {
-        if self.other_restarts.is_empty() {
+    pub(crate) fn ended_restart_waits(&self) -> Vec<(Name, RestartWaitOutcome)> {
+        if self.peer_restarts.is_empty() {
             return Vec::new();
         }
         let members = self.members();
-        let waits = self.other_restarts.waits.iter();
-        waits.filter_map(|(name, wait)| Some((name.clone(), self.end_of(*wait, name, &members)?))).collect()
+        let waits = self.peer_restarts.waits.iter();
+        waits
+            .filter_map(|(name, wait)| {
+                Some((name.clone(), self.restart_wait_outcome(*wait, name, &members)?))
+            })
+            .collect()
     }
 
-    fn end_of(&self, wait: Wait, name: &Name, members: &Members<'_>) -> Option<WaitEnd> {
+    fn restart_wait_outcome(
+        &self,
+        wait: RestartWait,
+        name: &Name,
+        members: &MemberStates<'_>,
+    ) -> Option<RestartWaitOutcome> {
         let Some((member, report)) = members.other(name).zip(self.peers.get(name)) else {
-            return Some(WaitEnd::Withdrawn);
+            return Some(RestartWaitOutcome::Withdrawn);
         };
         let answers = members.answers_probes(name) && !member.refuses_probes;
         if report.is_stopping || report.health.is_unhealthy() {
-            Some(WaitEnd::Withdrawn)
-        } else if self.is_back(member, report, wait) {
-            Some(WaitEnd::Back)
+            Some(RestartWaitOutcome::Withdrawn)
+        } else if self.has_returned(member, report, wait) {
+            Some(RestartWaitOutcome::Returned)
         } else if !answers && !mutant::on(Mutant::AwaitClosedPorts) {
-            Some(WaitEnd::PortsClosed)
+            Some(RestartWaitOutcome::PortsClosed)
         } else {
-            (self.now.since(wait.since) >= RESTART_WAIT).then_some(WaitEnd::Overdue)
+            (self.now.since(wait.since) >= RESTART_WAIT).then_some(RestartWaitOutcome::TimedOut)
         }
     }
 
     /// A report from the new process is not enough, because the usual rules would still find the member missing in Raft.
-    fn is_back(&self, member: &MemberState<'_>, report: &Peer, wait: Wait) -> bool {
-        if report.is_restarting || report.quarantined {
+    fn has_returned(&self, member: &MemberState<'_>, report: &PeerReport, wait: RestartWait) -> bool {
+        if report.is_restarting || report.is_quarantined {
             false
-        } else if self.raft.role == Role::Leader {
-            member.acknowledged.is_some_and(|sent| self.now.since(sent) < self.settings.election_max)
+        } else if self.raft.role == RaftRole::Leader {
+            member.acknowledged_at.is_some_and(|sent| self.now.since(sent) < self.settings.election_max)
         } else if self.ledger.owner() == Some(member.name()) {
             self.raft.term > wait.term && self.raft.leader.is_some()
         } else {
@@ -226,15 +237,15 @@ impl Engine {
 
     /// Returns true while the owner restarts, and no client needs an owner.
     pub(crate) fn should_hold_elections(&self) -> bool {
-        let is_owner_awaited = self.ledger.owner().is_some_and(|owner| self.is_awaited(owner));
+        let is_owner_awaited = self.ledger.owner().is_some_and(|owner| self.is_restart_awaited(owner));
         is_owner_awaited && self.do_assignees_serve(&self.members()) && !mutant::on(Mutant::AwaitOwner)
     }
 
     /// Returns true if every member with a route table or an Elastic IP can keep its clients.
-    fn do_assignees_serve(&self, members: &Members<'_>) -> bool {
+    fn do_assignees_serve(&self, members: &MemberStates<'_>) -> bool {
         let serves = |member: &MemberState<'_>| {
             let is_staying = !member.is_stopping() && !member.notice_urgency().is_leaving();
-            let is_sound = member.is_reporting() && member.service() <= Service::Unknown;
+            let is_sound = member.is_reporting() && member.grade() <= ServiceGrade::Unknown;
             // A member that knows of its closed ports is not lost.
             let knows = self.peers.get(member.name()).is_some_and(|report| report.port_finding.is_some());
             let is_lost = member.contact.ports.are_all_closed() && !knows;

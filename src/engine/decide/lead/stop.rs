@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use crate::decide::timing::{ADDRESS_LINGER, LAST_ROUTE_WAIT, STOP_DEADLINE, STOP_RETRY};
 use crate::decide::{
-    Answer, Effect, Engine, Notice, Refusal, Request, RequestId, Requested, RequestedBy, TransferMode,
-    WhilePaused,
+    ControlRequest, ControlResponse, Effect, Engine, LogNotice, MoveInitiator, PausePolicy, RequestId,
+    RequestRefusal, RequestedAction, TransferMode,
 };
-use crate::ledger::Cause;
+use crate::ledger::SwitchoverCause;
 use vipd_model::route::ASSOCIATION_LAG;
-use vipd_model::{Routing, Time};
+use vipd_model::{RoutingMode, Time};
 
 /// The request id for the handover at shutdown. It cannot collide with the driver's ids, which count up from 0.
 pub(crate) const STOP_REQUEST: RequestId = RequestId(u64::MAX);
 
 /// What is about to stop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Stop {
+pub enum StopScope {
     /// vipd, which will be started again at once (`restart.rs`).
     Restart,
     Daemon,
@@ -29,47 +29,47 @@ pub enum Stop {
 
 /// Why the process exits now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Exit {
+pub enum ExitReason {
     Complete,
     /// The other members wait for the next process.
     Restart,
     AllHostsStop,
     /// The deadline has passed. The routes have moved, but the address is still on the interface.
-    WithAddress,
+    TimedOutWithAddress,
     /// The deadline has passed, and routes may still lead here.
-    WithRoutes,
+    TimedOutWithRoutes,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stopping {
-    what: Stop,
+pub(crate) struct ShutdownState {
+    scope: StopScope,
     pub(crate) since: Time,
     /// Until this time, client packets may still arrive here, because a route or an Elastic IP recently pointed at this
     /// host.
     routed_until: Time,
-    handover: Handover,
+    handover: ShutdownHandover,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Handover {
+enum ShutdownHandover {
     Due(Time),
     Requested,
     /// The handover is done, not needed, or refused for good.
     Ended,
 }
 
-impl Stopping {
+impl ShutdownState {
     /// Returns the shutdown state after a stop signal. A repeated signal changes nothing, except that it can escalate
-    /// `Stop::Daemon` to `Stop::Host`.
-    pub(crate) fn on_signal(before: Option<Self>, now: Time, what: Stop) -> Self {
-        let first = Self { what, since: now, routed_until: now, handover: Handover::Due(now) };
-        before.map_or(first, |before| Self { what: before.what.max(what), ..before })
+    /// `StopScope::Daemon` to `StopScope::Host`.
+    pub(crate) fn on_signal(before: Option<Self>, now: Time, what: StopScope) -> Self {
+        let first = Self { scope: what, since: now, routed_until: now, handover: ShutdownHandover::Due(now) };
+        before.map_or(first, |before| Self { scope: before.scope.max(what), ..before })
     }
 
     pub(crate) fn take_due_handover(&mut self, now: Time) -> bool {
-        let is_due = matches!(self.handover, Handover::Due(at) if now >= at);
+        let is_due = matches!(self.handover, ShutdownHandover::Due(at) if now >= at);
         if is_due {
-            self.handover = Handover::Requested;
+            self.handover = ShutdownHandover::Requested;
         }
         is_due
     }
@@ -77,20 +77,25 @@ impl Stopping {
 
 impl Engine {
     pub fn is_stopping(&self) -> bool {
-        self.stopping.is_some()
+        self.shutdown.is_some()
     }
 
     pub(crate) fn is_host_stopping(&self) -> bool {
-        self.stopping.is_some_and(|stopping| stopping.what == Stop::Host)
+        self.shutdown.is_some_and(|stopping| stopping.scope == StopScope::Host)
     }
 
-    pub(crate) fn stop_request(&self) -> Request {
-        let reason = Cause::Stop.reason(&self.settings.me, "");
-        let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
-        Request {
+    pub(crate) fn stop_request(&self) -> ControlRequest {
+        let reason = SwitchoverCause::Stop.reason(&self.settings.me, "");
+        let what = RequestedAction::Transfer {
+            to: None,
+            reason,
+            mode: TransferMode::Execute,
+            initiator: MoveInitiator::Member,
+        };
+        ControlRequest {
             id: STOP_REQUEST,
-            what,
-            while_paused: WhilePaused::Move,
+            action: what,
+            pause_policy: PausePolicy::Move,
             // If only vipd stops, its HAProxy goes on serving, so the clients need not settle for less.
             is_forced: self.is_host_stopping(),
             deadline: self.now + STOP_DEADLINE,
@@ -99,69 +104,73 @@ impl Engine {
 
     /// Returns the shutdown state after a step. `answer` is the response to the handover request, if the step produced
     /// one.
-    pub(crate) fn next_stopping(
+    pub(crate) fn next_shutdown_state(
         &self,
-        stopping: Stopping,
-        answer: Option<Result<Answer, Refusal>>,
+        stopping: ShutdownState,
+        answer: Option<Result<ControlResponse, RequestRefusal>>,
         out: &mut Vec<Effect>,
-    ) -> Stopping {
+    ) -> ShutdownState {
         let handover = match answer {
-            Some(Err(refusal)) if self.is_temporary(&refusal) => {
-                if let Refusal::UnderWay(to) = refusal {
-                    out.push(Effect::Report(Notice::StopWaits { to }));
+            Some(Err(refusal)) if self.is_refusal_temporary(&refusal) => {
+                if let RequestRefusal::MoveInProgress(to) = refusal {
+                    out.push(Effect::Notify(LogNotice::StopWaits { to }));
                 }
-                Handover::Due(self.now + STOP_RETRY)
+                ShutdownHandover::Due(self.now + STOP_RETRY)
             }
             Some(answer) => {
-                out.push(Effect::Report(Notice::StopHandover(answer.map(drop))));
-                Handover::Ended
+                out.push(Effect::Notify(LogNotice::StopHandover(answer.map(drop))));
+                ShutdownHandover::Ended
             }
             // Hand over again if this member has become the owner again. That can happen if its successor fails while
             // this member is still waiting for its last clients.
-            None if stopping.handover == Handover::Ended
+            None if stopping.handover == ShutdownHandover::Ended
                 && self.is_last_owner()
                 && self.serves_last_clients() =>
             {
-                Handover::Due(self.now)
+                ShutdownHandover::Due(self.now)
             }
             None => stopping.handover,
         };
-        Stopping { handover, ..stopping }
+        ShutdownState { handover, ..stopping }
     }
 
     /// Returns true if a stopping member should retry its handover after `refusal`.
-    fn is_temporary(&self, refusal: &Refusal) -> bool {
+    fn is_refusal_temporary(&self, refusal: &RequestRefusal) -> bool {
         match refusal {
             // `NoClaim` means that this member has just been elected or has just begun to hand over. In both cases a
             // member will claim the VIP soon.
-            Refusal::UnderWay(_) | Refusal::NoClaim => true,
-            Refusal::NotLeader => self.is_last_owner(),
+            RequestRefusal::MoveInProgress(_) | RequestRefusal::NoClaim => true,
+            RequestRefusal::NotLeader => self.is_last_owner(),
             // Retry if the other members have just restarted, because one of them will soon be able to take over.
-            Refusal::Nobody(_) | Refusal::NobodyFit(_) if self.facts().expects_candidate() => true,
-            Refusal::NotInSync(_) => false,
+            RequestRefusal::NoEligibleMember(_) | RequestRefusal::NoFitMember(_)
+                if self.facts().expects_candidate() =>
+            {
+                true
+            }
+            RequestRefusal::NotInSync(_) => false,
             _ => self.is_last_owner() && self.serves_last_clients(),
         }
     }
 
-    pub(crate) fn due_exit(&self) -> Option<Exit> {
-        let stopping = self.stopping?;
+    pub(crate) fn due_exit(&self) -> Option<ExitReason> {
+        let stopping = self.shutdown?;
         if self.do_all_hosts_stop() {
-            return Some(Exit::AllHostsStop);
+            return Some(ExitReason::AllHostsStop);
         }
         if self.serves_last_clients() {
             return None;
         }
-        let has_handed_over = stopping.handover == Handover::Ended;
-        let may_leave_address = self.addresses().is_empty() || self.may_end_with_address(self.now);
+        let has_handed_over = stopping.handover == ShutdownHandover::Ended;
+        let may_leave_address = self.addresses().is_empty() || self.may_exit_with_address(self.now);
         if has_handed_over && (self.is_last_owner() || (may_leave_address && !self.needs_substitute())) {
-            return Some(Exit::Complete);
+            return Some(ExitReason::Complete);
         }
         // If every route has moved, extend the deadline, because the address is kept for another `ADDRESS_LINGER`.
         let has_moved_away = has_handed_over && !self.ledger.is_out_of_sync() && !self.needs_substitute();
         let (extension, exit) = if has_moved_away {
-            (ADDRESS_LINGER * 2, Exit::WithAddress)
+            (ADDRESS_LINGER * 2, ExitReason::TimedOutWithAddress)
         } else {
-            (Duration::ZERO, Exit::WithRoutes)
+            (Duration::ZERO, ExitReason::TimedOutWithRoutes)
         };
         (self.now >= stopping.since + STOP_DEADLINE + extension).then_some(exit)
     }
@@ -173,9 +182,9 @@ impl Engine {
 
     /// Returns the shutdown state, with `routed_until` extended if a route or an Elastic IP may still point at this
     /// host.
-    pub(crate) fn with_extended_route_wait(&self) -> Option<Stopping> {
-        let (stopping, me) = (self.stopping?, &self.settings.me);
-        let has_route = self.ledger.possibly_routed().any(|owner| owner == me)
+    pub(crate) fn with_extended_route_wait(&self) -> Option<ShutdownState> {
+        let (stopping, me) = (self.shutdown?, &self.settings.me);
+        let has_route = self.ledger.possibly_routed_owners().any(|owner| owner == me)
             || self.ledger.assignment.may_have_table(me);
         let lag = if self.may_have_elastic_ip() {
             Some(ASSOCIATION_LAG)
@@ -183,7 +192,7 @@ impl Engine {
             has_route.then_some(LAST_ROUTE_WAIT)
         };
         let until = lag.map_or(stopping.routed_until, |lag| stopping.routed_until.max(self.now + lag));
-        Some(Stopping { routed_until: until, ..stopping })
+        Some(ShutdownState { routed_until: until, ..stopping })
     }
 
     /// Returns true if this host and all other hosts that could serve are shutting down. In that case, delaying the
@@ -201,7 +210,7 @@ impl Engine {
     fn may_have_elastic_ip(&self) -> bool {
         let (me, ledger) = (&self.settings.me, &self.ledger);
         let follows_owner =
-            !self.elastic_ips().is_empty() && ledger.possibly_routed().any(|owner| owner == me);
+            !self.elastic_ips().is_empty() && ledger.possibly_routed_owners().any(|owner| owner == me);
         ledger.assignment.may_have_elastic_ip(me) || (follows_owner && !ledger.assignment.has_elastic_ips())
     }
 
@@ -211,7 +220,7 @@ impl Engine {
         let keeps =
             || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
         let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
-        has_to_move && self.standings.iter().any(|(other, _)| self.standings.gives_way(me, other))
+        has_to_move && self.standings.iter().any(|(other, _)| self.standings.should_yield(me, other))
     }
 
     /// Returns true if the host is shutting down but should wait for its remaining clients. The wait lets them move
@@ -219,20 +228,22 @@ impl Engine {
     ///
     /// An owner whose handover has failed waits too, because a retry may succeed.
     fn serves_last_clients(&self) -> bool {
-        let Some(stopping) = self.stopping.filter(|stopping| stopping.what == Stop::Host) else {
+        let Some(stopping) = self.shutdown.filter(|stopping| stopping.scope == StopScope::Host) else {
             return false;
         };
         let (now, facts) = (self.now, self.facts());
-        let has_successor = facts
-            .members
-            .others
-            .iter()
-            .any(|member| member.is_reporting() && !member.is_host_stopping() && !member.agreed.witness);
+        let has_successor =
+            facts.members.others.iter().any(|member| {
+                member.is_reporting() && !member.is_host_stopping() && !member.membership.witness
+            });
         let relay = self.relay_status(now, &self.settings.me);
-        let is_uncounted =
-            self.routing() == Routing::Zonal && self.is_forwarding_ready() && !self.has_counted_connections();
-        let is_needed =
-            relay.has_traffic || relay.remaining.is_some() || is_uncounted || now < stopping.routed_until;
-        is_needed && has_successor && now.since(stopping.since) < self.settings.tunable.shutdown_wait
+        let is_uncounted = self.routing() == RoutingMode::Zonal
+            && self.is_forwarding_ready()
+            && !self.has_counted_connections();
+        let is_needed = relay.has_traffic
+            || relay.remaining_connections.is_some()
+            || is_uncounted
+            || now < stopping.routed_until;
+        is_needed && has_successor && now.since(stopping.since) < self.settings.reloadable.shutdown_wait
     }
 }

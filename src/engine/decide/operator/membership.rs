@@ -18,220 +18,243 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::decide::choice::eligible::objections::too_far_behind;
+use crate::decide::choice::eligible::objections::excessive_lag;
 use crate::decide::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
-use crate::decide::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
-use crate::ledger::{Cause, Command};
-use vipd_model::{DiskProblem, Incarnation, MEMBERS_MAX, Member, Name, Time};
+use crate::decide::{
+    ControlRequest, ControlResponse, Effect, Engine, LogNotice, PeerReport, RaftRole, RequestId,
+    RequestRefusal, StepTime,
+};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
+use vipd_model::{DiskProblem, Incarnation, MEMBERS_MAX, MemberDescription, Name, Time};
 
 /// A membership change that an operator has requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MemberChange {
+pub enum MembershipRequest {
     /// Add a learner. It receives the log and does not vote.
-    Add(Member),
+    Add(MemberDescription),
     Promote(Name),
     Remove(Name),
     /// Replace `old` with `new` in a single change.
     Replace {
         old: Name,
-        new: Member,
+        new: MemberDescription,
     },
 }
 
 /// One change of the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum MembershipChange {
     /// Add `member` as a learner, once it responds at its address with the expected name. Give up at `until`.
-    Learn {
-        member: Member,
+    AddLearner {
+        member: MemberDescription,
         until: Time,
     },
     Promote(Incarnation),
     /// Remove these incarnations, whether they are voters or learners.
     Remove(BTreeSet<Incarnation>),
-    /// Add `member` as a learner, as `Learn` does. Then promote it to a voter and remove `old`.
+    /// Add `member` as a learner, as `AddLearner` does. Then promote it to a voter and remove `old`.
     Replace {
         old: Incarnation,
-        member: Member,
+        member: MemberDescription,
         until: Time,
     },
     /// Change the address of a member that keeps its data directory. Waits until the member responds at the new
     /// address.
     Relocate {
         id: Incarnation,
-        member: Member,
+        member: MemberDescription,
         until: Time,
     },
     /// Update a member's entry in the membership. Its name and address stay the same.
-    Describe(Incarnation, Member),
+    UpdateDescription(Incarnation, MemberDescription),
     /// Write the second log entry of a voter change that a previous leader left half done.
-    Finish,
+    LeaveJointConsensus,
 }
 
 /// Tracks the membership change in progress, and when the leader may next start one automatically.
 #[derive(Debug)]
-pub(crate) struct Changing {
+pub(crate) struct MembershipTracker {
     /// The change in progress, and the request to answer when it finishes.
-    current: Option<(Change, Option<RequestId>)>,
+    current: Option<(MembershipChange, Option<RequestId>)>,
     /// When the membership last changed.
-    since: Time,
+    changed_at: Time,
     /// When the leader checks the membership again.
-    next: Time,
+    next_check_at: Time,
 }
 
-impl Changing {
+impl MembershipTracker {
     pub(crate) fn new(now: Time) -> Self {
-        Self { current: None, since: now, next: now }
+        Self { current: None, changed_at: now, next_check_at: now }
     }
 
-    pub(crate) fn membership_came(&mut self, now: Now) {
-        self.since = now.time;
+    pub(crate) fn on_membership_changed(&mut self, now: StepTime) {
+        self.changed_at = now.time;
     }
 
-    pub(crate) fn begin(&mut self, change: Change, request: Option<RequestId>) -> Effect {
+    pub(crate) fn begin(&mut self, change: MembershipChange, request: Option<RequestId>) -> Effect {
         self.current = Some((change.clone(), request));
-        Effect::Change(change)
+        Effect::ChangeMembership(change)
     }
 
-    pub(crate) fn on_ended(&mut self, now: Now, outcome: Result<(), Refusal>, out: &mut Vec<Effect>) {
+    pub(crate) fn on_ended(
+        &mut self,
+        now: StepTime,
+        outcome: Result<(), RequestRefusal>,
+        out: &mut Vec<Effect>,
+    ) {
         let Some((change, ask)) = self.current.take() else { return };
-        self.next = now.time + MEMBERSHIP_CHECK_INTERVAL;
+        self.next_check_at = now.time + MEMBERSHIP_CHECK_INTERVAL;
         if let Some(id) = ask {
-            let answer = outcome.clone().map(|()| Answer::Kept);
-            out.push(Effect::Answer(id, answer));
+            let answer = outcome.clone().map(|()| ControlResponse::Applied);
+            out.push(Effect::Respond(id, answer));
         }
-        out.push(Effect::Report(Notice::MembersChanged { change, outcome }));
+        out.push(Effect::Notify(LogNotice::MembersChanged { change, outcome }));
     }
 
     /// Returns true if the leader should check the membership now, and if so schedules the next check.
     pub(crate) fn take_check(&mut self, now: Time) -> bool {
-        let is_due = self.current.is_none() && now >= self.next;
+        let is_due = self.current.is_none() && now >= self.next_check_at;
         if is_due {
-            self.next = now + MEMBERSHIP_CHECK_INTERVAL;
+            self.next_check_at = now + MEMBERSHIP_CHECK_INTERVAL;
         }
         is_due
     }
 }
 
 impl Engine {
-    pub(crate) fn check_change(
+    pub(crate) fn check_membership_request(
         &self,
-        now: Now,
-        request: &Request,
-        change: &MemberChange,
-    ) -> Result<Next, Refusal> {
-        if self.raft.role != Role::Leader {
-            return Err(Refusal::NotLeader);
+        now: StepTime,
+        request: &ControlRequest,
+        change: &MembershipRequest,
+    ) -> Result<MembershipStep, RequestRefusal> {
+        if self.raft.role != RaftRole::Leader {
+            return Err(RequestRefusal::NotLeader);
         }
         if !self.has_lease(now.time) {
-            return Err(Refusal::NoQuorum);
+            return Err(RequestRefusal::NoQuorum);
         }
-        if self.changing.current.is_some() || self.raft.is_changing() {
-            return Err(Refusal::Changing);
+        if self.membership_tracker.current.is_some() || self.raft.is_changing() {
+            return Err(RequestRefusal::ChangeInProgress);
         }
         match change {
-            MemberChange::Add(member) => {
+            MembershipRequest::Add(member) => {
                 self.check_newcomer(member, None)?;
-                Ok(Next::Change(Change::Learn { member: member.clone(), until: request.deadline }))
+                Ok(MembershipStep::Change(MembershipChange::AddLearner {
+                    member: member.clone(),
+                    until: request.deadline,
+                }))
             }
-            MemberChange::Promote(name) => self.promote(name).map(Next::Change),
-            MemberChange::Remove(name) => {
-                let change = self.remove(name)?;
-                self.owner_first(now, name, request, change)
+            MembershipRequest::Promote(name) => self.plan_promotion(name).map(MembershipStep::Change),
+            MembershipRequest::Remove(name) => {
+                let change = self.plan_removal(name)?;
+                self.hand_over_before_change(now, name, request, change)
             }
-            MemberChange::Replace { old, new } => match self.replace(old, new, request.deadline)? {
-                // No handover is needed, because a change of address removes no member.
-                change @ Change::Relocate { .. } => Ok(Next::Change(change)),
-                change => self.owner_first(now, old, request, change),
-            },
+            MembershipRequest::Replace { old, new } => {
+                match self.plan_replacement(old, new, request.deadline)? {
+                    // No handover is needed, because a change of address removes no member.
+                    change @ MembershipChange::Relocate { .. } => Ok(MembershipStep::Change(change)),
+                    change => self.hand_over_before_change(now, old, request, change),
+                }
+            }
         }
     }
 
     /// Checks that no other member has this name or address. Adding an existing learner a second time is allowed.
-    fn check_newcomer(&self, member: &Member, instead_of: Option<&Name>) -> Result<(), Refusal> {
+    fn check_newcomer(
+        &self,
+        member: &MemberDescription,
+        instead_of: Option<&Name>,
+    ) -> Result<(), RequestRefusal> {
         let others = || self.raft.nodes.values().filter(|m| Some(&m.name) != instead_of);
-        let is_same_learner = |m: &Member| m.peer == member.peer && !self.raft.is_voter(&m.name);
+        let is_same_learner = |m: &MemberDescription| m.peer == member.peer && !self.raft.is_voter(&m.name);
         if let Some(same) = others().find(|m| m.name == member.name && !is_same_learner(m)) {
-            return Err(Refusal::Member(same.name.clone()));
+            return Err(RequestRefusal::AlreadyMember(same.name.clone()));
         }
         let has_that_address =
-            |m: &&Member| m.name != member.name && m.peer.eq_ignore_ascii_case(&member.peer);
+            |m: &&MemberDescription| m.name != member.name && m.peer.eq_ignore_ascii_case(&member.peer);
         if let Some(there) = others().find(has_that_address) {
-            return Err(Refusal::SameAddress(member.peer.clone(), there.name.clone()));
+            return Err(RequestRefusal::AddressInUse(member.peer.clone(), there.name.clone()));
         }
         let many = self.raft.nodes.len();
-        if many >= MEMBERS_MAX { Err(Refusal::Crowded(many)) } else { Ok(()) }
+        if many >= MEMBERS_MAX { Err(RequestRefusal::TooManyMembers(many)) } else { Ok(()) }
     }
 
-    fn promote(&self, name: &Name) -> Result<Change, Refusal> {
-        self.raft.member(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
+    fn plan_promotion(&self, name: &Name) -> Result<MembershipChange, RequestRefusal> {
+        self.raft.member(name).ok_or_else(|| RequestRefusal::UnknownMember(name.clone()))?;
         if self.raft.is_voter(name) {
-            return Err(Refusal::Votes(name.clone()));
+            return Err(RequestRefusal::AlreadyVoter(name.clone()));
         }
-        let silent = || Refusal::Unreachable(name.clone());
-        let peer = self.peers.get(name).filter(|p| p.reachable).ok_or_else(silent)?;
-        if let Some(problem @ DiskProblem::Stalled(_)) = peer.disk {
-            return Err(Refusal::Disk(name.clone(), problem));
+        let silent = || RequestRefusal::Unreachable(name.clone());
+        let peer = self.peers.get(name).filter(|p| p.is_reachable).ok_or_else(silent)?;
+        if let Some(problem @ DiskProblem::Stalled(_)) = peer.disk_problem {
+            return Err(RequestRefusal::Disk(name.clone(), problem));
         }
         // Pick the incarnation that responds. A learner whose data directory was wiped has two incarnations, and the
         // old one never returns.
         let of_name = self.raft.nodes.iter().filter(|(_, m)| m.name == *name).map(|(id, _)| *id);
-        let id = of_name.into_iter().find(|id| self.answers(*id)).ok_or_else(silent)?;
-        if let Some(lag) = too_far_behind(&self.raft, peer.applied) {
-            return Err(Refusal::Lagging(name.clone(), lag));
+        let id = of_name.into_iter().find(|id| self.is_responsive(*id)).ok_or_else(silent)?;
+        if let Some(lag) = excessive_lag(&self.raft, peer.applied) {
+            return Err(RequestRefusal::Lagging(name.clone(), lag));
         }
         let mut voters = self.raft.voters();
         voters.insert(id);
-        self.majority_answers(&voters, 0, &format!("with {name} as a voter"))?;
-        Ok(Change::Promote(id))
+        self.check_majority_responds(&voters, 0, &format!("with {name} as a voter"))?;
+        Ok(MembershipChange::Promote(id))
     }
 
-    fn remove(&self, name: &Name) -> Result<Change, Refusal> {
+    fn plan_removal(&self, name: &Name) -> Result<MembershipChange, RequestRefusal> {
         let known = self.raft.nodes.iter().filter(|(_, m)| m.name == *name);
         let all: BTreeSet<Incarnation> = known.map(|(id, _)| *id).collect();
         if all.is_empty() {
-            return Err(Refusal::Unknown(name.clone()));
+            return Err(RequestRefusal::UnknownMember(name.clone()));
         }
         let before = self.raft.voters();
         let left: BTreeSet<Incarnation> = before.difference(&all).copied().collect();
         if left.is_empty() {
-            return Err(Refusal::LastVoter(name.clone()));
+            return Err(RequestRefusal::LastVoter(name.clone()));
         }
         if left != before {
-            self.majority_answers(&left, 0, &format!("without {name}"))?;
+            self.check_majority_responds(&left, 0, &format!("without {name}"))?;
         }
-        Ok(Change::Remove(all))
+        Ok(MembershipChange::Remove(all))
     }
 
-    fn replace(&self, old: &Name, new: &Member, until: Time) -> Result<Change, Refusal> {
-        let (id, member) = self.raft.member_with_id(old).ok_or_else(|| Refusal::Unknown(old.clone()))?;
+    fn plan_replacement(
+        &self,
+        old: &Name,
+        new: &MemberDescription,
+        until: Time,
+    ) -> Result<MembershipChange, RequestRefusal> {
+        let (id, member) =
+            self.raft.member_with_id(old).ok_or_else(|| RequestRefusal::UnknownMember(old.clone()))?;
         let is_same = new.name == *old && self.has_moved_to(id, member, new);
         if new.name == *old && self.is_reachable(old) && !is_same {
-            return Err(Refusal::Lives(old.clone()));
+            return Err(RequestRefusal::StillRunning(old.clone()));
         }
         self.check_newcomer(new, Some(old))?;
         if is_same {
-            return Ok(Change::Relocate { id, member: new.clone(), until });
+            return Ok(MembershipChange::Relocate { id, member: new.clone(), until });
         }
         if new.name != *old && new.peer.eq_ignore_ascii_case(&member.peer) && self.is_reachable(old) {
-            return Err(Refusal::SameAddress(new.peer.clone(), old.clone()));
+            return Err(RequestRefusal::AddressInUse(new.peer.clone(), old.clone()));
         }
         let mut left = self.raft.voters();
         if left.remove(&id) {
             // Count the new member as responsive, because the voters are not changed until it has responded.
-            self.majority_answers(&left, 1, &format!("with {} in the place of {old}", new.name))?;
+            self.check_majority_responds(&left, 1, &format!("with {} in the place of {old}", new.name))?;
         }
-        Ok(Change::Replace { old: id, member: new.clone(), until })
+        Ok(MembershipChange::Replace { old: id, member: new.clone(), until })
     }
 
     /// Returns true if incarnation `id` has changed its address: it now reports the address in `new` instead of the one
     /// in `agreed`. This distinguishes a relocated member from a second member that uses the same name.
-    fn has_moved_to(&self, id: Incarnation, agreed: &Member, new: &Member) -> bool {
+    fn has_moved_to(&self, id: Incarnation, agreed: &MemberDescription, new: &MemberDescription) -> bool {
         let says = if agreed.name == self.settings.me {
-            Some((self.settings.my_incarnation, &self.settings.tunable.own))
+            Some((self.settings.my_incarnation, &self.settings.reloadable.own_description))
         } else {
-            let peer = self.peers.get(&agreed.name).filter(|peer| peer.reachable);
-            peer.and_then(|peer| peer.says.as_ref()).map(|(speaker, own)| (*speaker, own))
+            let peer = self.peers.get(&agreed.name).filter(|peer| peer.is_reachable);
+            peer.and_then(|peer| peer.self_description.as_ref()).map(|(speaker, own)| (*speaker, own))
         };
         says.is_some_and(|(speaker, own)| {
             speaker == id
@@ -241,41 +264,44 @@ impl Engine {
     }
 
     /// If `leaver` is this member, returns a handover instead of `change`. The next leader then makes the change.
-    fn owner_first(
+    fn hand_over_before_change(
         &self,
-        now: Now,
+        now: StepTime,
         leaver: &Name,
-        request: &Request,
-        change: Change,
-    ) -> Result<Next, Refusal> {
+        request: &ControlRequest,
+        change: MembershipChange,
+    ) -> Result<MembershipStep, RequestRefusal> {
         if *leaver == self.settings.me {
-            self.target(now.time, None, request)?;
-            return Ok(Next::HandOver(request.as_transfer(Cause::Membership.reason(leaver, ""))));
+            self.transfer_target(now.time, None, request)?;
+            return Ok(MembershipStep::HandOver(
+                request.as_transfer(SwitchoverCause::Membership.reason(leaver, "")),
+            ));
         }
         // Refuse to remove the previous owner while this leader has not claimed the VIP. The routes still lead to that
         // owner, and no member can take them over.
         match self.ledger.owner() {
-            Some(owner) if owner == leaver => Err(Refusal::Owns(leaver.clone())),
-            Some(_) | None => Ok(Next::Change(change)),
+            Some(owner) if owner == leaver => Err(RequestRefusal::OwnerHasNoSuccessor(leaver.clone())),
+            Some(_) | None => Ok(MembershipStep::Change(change)),
         }
     }
 
     /// Checks that a majority of the future voters is responsive. These are `voters` plus the members about to join.
     /// `more` is the number of joining members, which are assumed to be responsive.
-    fn majority_answers(
+    fn check_majority_responds(
         &self,
         voters: &BTreeSet<Incarnation>,
         more: usize,
         case: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestRefusal> {
         let named = |id: &Incarnation| self.raft.nodes.get(id).map(|m| m.name.as_str());
-        let silent: Vec<&str> = voters.iter().filter(|id| !self.answers(**id)).filter_map(named).collect();
+        let silent: Vec<&str> =
+            voters.iter().filter(|id| !self.is_responsive(**id)).filter_map(named).collect();
         let all = voters.len() + more;
         let (answer, quorum) = (all - silent.len(), all / 2 + 1);
         if answer >= quorum {
             return Ok(());
         }
-        Err(Refusal::LosesQuorum(format!(
+        Err(RequestRefusal::LosesQuorum(format!(
             "{case} the cluster would lose its majority: {answer} of {all} voters answer, {quorum} are needed ({} \
              silent)",
             silent.join(", ")
@@ -284,36 +310,43 @@ impl Engine {
 
     /// Returns true if incarnation `id` is responsive. Ignores reports from another incarnation with the same name,
     /// because that incarnation is about to replace `id` and has no vote.
-    fn answers(&self, id: Incarnation) -> bool {
-        let speaks = |p: &Peer| p.reachable && p.says.as_ref().is_none_or(|(speaker, _)| *speaker == id);
+    fn is_responsive(&self, id: Incarnation) -> bool {
+        let speaks = |p: &PeerReport| {
+            p.is_reachable && p.self_description.as_ref().is_none_or(|(speaker, _)| *speaker == id)
+        };
         let member = self.raft.nodes.get(&id).filter(|m| !self.has_hung_disk(&m.name));
         let peer = member.and_then(|m| self.peers.get(&m.name));
-        id == self.settings.my_incarnation || (peer.is_some_and(speaks) && self.has_answered(id))
+        id == self.settings.my_incarnation
+            || (peer.is_some_and(speaks) && self.has_acknowledged_without_grace(id))
     }
 
     /// Returns the membership change that the leader should now make automatically, if any.
-    pub(crate) fn due_change(&self, now: Time) -> Option<Change> {
+    pub(crate) fn due_membership_change(&self, now: Time) -> Option<MembershipChange> {
         if !self.raft.is_joint() {
-            return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
+            return self
+                .outdated_description()
+                .map(|(id, member)| MembershipChange::UpdateDescription(id, member));
         }
         // Do not finish a change that removes this leader from the voters, because it would then lead a cluster that it
         // does not belong to. The leader hands over instead.
-        (!self.is_leaving_cluster() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
-            .then_some(Change::Finish)
+        (!self.is_leaving_cluster()
+            && now.since(self.membership_tracker.changed_at) >= JOINT_MEMBERSHIP_LIMIT)
+            .then_some(MembershipChange::LeaveJointConsensus)
     }
 
     /// Returns a command to undrain a member that has left the cluster. Otherwise a new member with the same name would
     /// inherit the drain.
-    pub(crate) fn due_undrain(&self) -> Option<Command> {
+    pub(crate) fn due_undrain(&self) -> Option<LedgerCommand> {
         let gone = self.ledger.drained.iter().find(|name| self.raft.member(name).is_none())?;
-        (!self.raft.is_joint()).then(|| Command::Undrain { member: gone.clone() })
+        (!self.raft.is_joint()).then(|| LedgerCommand::Undrain { member: gone.clone() })
     }
 
     /// Compares each member's reported configuration with its entry in the Raft membership. Returns an updated entry
     /// for the first member that differs. Ignores reports from incarnations that are not in the membership.
-    fn outdated_description(&self) -> Option<(Incarnation, Member)> {
-        let own = (self.settings.my_incarnation, &self.settings.tunable.own);
-        let others = self.peers.values().filter(|p| p.reachable).filter_map(|p| p.says.as_ref());
+    fn outdated_description(&self) -> Option<(Incarnation, MemberDescription)> {
+        let own = (self.settings.my_incarnation, &self.settings.reloadable.own_description);
+        let others =
+            self.peers.values().filter(|p| p.is_reachable).filter_map(|p| p.self_description.as_ref());
         let all = others.map(|(id, m)| (*id, m)).chain([own]);
         all.filter_map(|(id, says)| {
             let agreed = self.raft.nodes.get(&id).filter(|m| m.name == says.name)?;
@@ -326,17 +359,18 @@ impl Engine {
     /// Returns true if this member is the leader, and the current membership change removes it from the voters.
     pub(crate) fn is_leaving_cluster(&self) -> bool {
         let me = self.settings.my_incarnation;
-        self.raft.role == Role::Leader && self.raft.configs.last().is_some_and(|voters| !voters.contains(&me))
+        self.raft.role == RaftRole::Leader
+            && self.raft.voter_sets.last().is_some_and(|voters| !voters.contains(&me))
     }
 
     /// If this leader is leaving the cluster, picks any responsive voter as the next leader. This is the fallback when no
     /// other member may own the VIP.
-    pub(crate) fn successor(&self) -> Option<Name> {
+    pub(crate) fn fallback_successor(&self) -> Option<Name> {
         if !self.is_leaving_cluster() {
             return None;
         }
         let voters = self.raft.voters();
-        let fits = |(id, m): &(Incarnation, &Member)| {
+        let fits = |(id, m): &(Incarnation, &MemberDescription)| {
             let there = voters.contains(id) && m.name != self.settings.me;
             there && self.is_present(&m.name) && !self.is_quarantined(&m.name) && !self.has_hung_disk(&m.name)
         };
@@ -346,10 +380,10 @@ impl Engine {
     /// Returns the learners that are stuck waiting for promotion, and a lower bound on how long they have waited. An
     /// interrupted `vipctl` command can leave a learner behind, and only an operator can finish the change
     /// (docs/internals/decisions/0024). Returns `None` if this member is not the leader.
-    pub fn lingering(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
-        let busy = self.changing.current.is_some() || self.raft.is_joint();
-        let age = now.since(self.changing.since);
-        if self.raft.role != Role::Leader || busy || age < LEARNER_GRACE {
+    pub fn lingering_learners(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
+        let busy = self.membership_tracker.current.is_some() || self.raft.is_joint();
+        let age = now.since(self.membership_tracker.changed_at);
+        if self.raft.role != RaftRole::Leader || busy || age < LEARNER_GRACE {
             return None;
         }
         // Omit a voter whose data directory was wiped, because it rejoins automatically.
@@ -369,7 +403,7 @@ impl Engine {
 }
 
 /// The next step of a request to change the members.
-pub(crate) enum Next {
-    Change(Change),
-    HandOver(Request),
+pub(crate) enum MembershipStep {
+    Change(MembershipChange),
+    HandOver(ControlRequest),
 }

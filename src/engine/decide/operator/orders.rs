@@ -4,72 +4,74 @@
 //! A drained owner hands over only after the ledger has the order. If it handed over first and then died, the order
 //! would be lost, and the VIP could come back to a member that its operator believes to be drained.
 
-use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::standing::Standings;
-use crate::decide::lead::proposal::Proposal;
-use crate::decide::{Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
-use crate::ledger::{Cause, Command, Ledger};
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::evidence::standing::MemberStandings;
+use crate::decide::lead::proposal::ProposalTimer;
+use crate::decide::{
+    ControlRequest, Effect, Engine, OperatorOrder, PausePolicy, RaftRole, RequestRefusal, StepTime,
+};
+use crate::ledger::{Ledger, LedgerCommand, SwitchoverCause};
 use vipd_model::{Name, Time};
 
 /// The maximum number of pending orders. A small limit is enough, because orders are issued by people and take one
 /// round trip to commit.
-const PENDING_MAX: usize = 16;
+const PENDING_ORDERS_MAX: usize = 16;
 
 /// The orders that have not been answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Orders {
-    pending: Vec<Pending>,
+pub(crate) struct PendingOrders {
+    pending: Vec<PendingOrder>,
 }
 
 #[derive(Debug)]
-struct Pending {
-    request: Request,
-    directive: Directive,
-    command: Command,
-    proposal: Proposal,
+struct PendingOrder {
+    request: ControlRequest,
+    order: OperatorOrder,
+    command: LedgerCommand,
+    proposal: ProposalTimer,
     /// True once the order has appeared in the ledger. It must not be proposed again after that, because a later order
     /// may have revoked it.
     was_in_force: bool,
 }
 
-impl Directive {
-    fn command(&self, now: Now) -> Command {
+impl OperatorOrder {
+    fn command(&self, now: StepTime) -> LedgerCommand {
         match self {
-            Directive::Drain(member) => Command::Drain { member: member.clone() },
-            Directive::Undrain(member) => Command::Undrain { member: member.clone() },
-            Directive::Pause => Command::Pause { at: now.wall },
-            Directive::Resume => Command::Resume,
+            OperatorOrder::Drain(member) => LedgerCommand::Drain { member: member.clone() },
+            OperatorOrder::Undrain(member) => LedgerCommand::Undrain { member: member.clone() },
+            OperatorOrder::Pause => LedgerCommand::Pause { at: now.wall },
+            OperatorOrder::Resume => LedgerCommand::Resume,
         }
     }
 
     fn is_in_force(&self, ledger: &Ledger) -> bool {
         match self {
-            Directive::Drain(member) => ledger.drained.contains(member),
-            Directive::Undrain(member) => !ledger.drained.contains(member),
-            Directive::Pause => ledger.paused.is_some(),
-            Directive::Resume => ledger.paused.is_none(),
+            OperatorOrder::Drain(member) => ledger.drained.contains(member),
+            OperatorOrder::Undrain(member) => !ledger.drained.contains(member),
+            OperatorOrder::Pause => ledger.paused.is_some(),
+            OperatorOrder::Resume => ledger.paused.is_none(),
         }
     }
 
     /// If this order has drained a follower, returns the follower's name for as long as routes may still lead to it.
-    fn still_serves(&self, ledger: &Ledger, me: &Name) -> Option<&Name> {
-        let Directive::Drain(name) = self else { return None };
+    fn drained_member_with_routes(&self, ledger: &Ledger, me: &Name) -> Option<&Name> {
+        let OperatorOrder::Drain(name) = self else { return None };
         let is_drained = name != me && ledger.drained.contains(name);
         (is_drained && ledger.assignment.may_lead_to(name)).then_some(name)
     }
 }
 
-impl Orders {
+impl PendingOrders {
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    pub(crate) fn add(&mut self, now: Now, request: &Request, directive: &Directive) {
-        self.pending.push(Pending {
+    pub(crate) fn add(&mut self, now: StepTime, request: &ControlRequest, directive: &OperatorOrder) {
+        self.pending.push(PendingOrder {
             request: request.clone(),
-            directive: directive.clone(),
+            order: directive.clone(),
             command: directive.command(now),
-            proposal: Proposal::new(now.time),
+            proposal: ProposalTimer::new(now.time),
             was_in_force: false,
         });
     }
@@ -79,31 +81,31 @@ impl Orders {
     pub(crate) fn follow(
         &mut self,
         now: Time,
-        role: Role,
+        role: RaftRole,
         ledger: &Ledger,
         me: &Name,
         out: &mut Vec<Effect>,
-    ) -> Vec<(Request, Directive)> {
+    ) -> Vec<(ControlRequest, OperatorOrder)> {
         let mut in_force = Vec::new();
         for mut pending in std::mem::take(&mut self.pending) {
             let (id, is_late) = (pending.request.id, now >= pending.request.deadline);
-            pending.was_in_force |= pending.directive.is_in_force(ledger);
-            if role != Role::Leader {
+            pending.was_in_force |= pending.order.is_in_force(ledger);
+            if role != RaftRole::Leader {
                 // The operator can safely retry with the next leader, because repeating an order that is already in
                 // force has no effect.
-                out.push(Effect::Answer(id, Err(Refusal::NotLeader)));
-            } else if let Some(name) = pending.directive.still_serves(ledger, me) {
+                out.push(Effect::Respond(id, Err(RequestRefusal::NotLeader)));
+            } else if let Some(name) = pending.order.drained_member_with_routes(ledger, me) {
                 if is_late {
-                    out.push(Effect::Answer(id, Err(Refusal::StillServes(name.clone()))));
+                    out.push(Effect::Respond(id, Err(RequestRefusal::StillServes(name.clone()))));
                 } else {
                     self.pending.push(pending);
                 }
-            } else if pending.directive.is_in_force(ledger) {
-                in_force.push((pending.request, pending.directive));
-            } else if let (Directive::Drain(name), true) = (&pending.directive, pending.was_in_force) {
-                out.push(Effect::Answer(id, Err(Refusal::Undrained(name.clone()))));
+            } else if pending.order.is_in_force(ledger) {
+                in_force.push((pending.request, pending.order));
+            } else if let (OperatorOrder::Drain(name), true) = (&pending.order, pending.was_in_force) {
+                out.push(Effect::Respond(id, Err(RequestRefusal::Undrained(name.clone()))));
             } else if is_late {
-                out.push(Effect::Answer(id, Err(Refusal::NotLogged)));
+                out.push(Effect::Respond(id, Err(RequestRefusal::NotCommitted)));
             } else {
                 if pending.proposal.is_due(now) {
                     out.push(pending.proposal.propose(now, pending.command.clone()));
@@ -114,9 +116,9 @@ impl Orders {
         in_force
     }
 
-    pub(crate) fn proposal_failed(&mut self, now: Time, command: &Command) {
+    pub(crate) fn proposal_failed(&mut self, now: Time, command: &LedgerCommand) {
         for pending in &mut self.pending {
-            pending.proposal.failed(now, command);
+            pending.proposal.on_failed(now, command);
         }
     }
 }
@@ -125,69 +127,76 @@ impl Engine {
     pub(crate) fn check_order(
         &self,
         now: Time,
-        request: &Request,
-        directive: &Directive,
-    ) -> Result<(), Refusal> {
+        request: &ControlRequest,
+        directive: &OperatorOrder,
+    ) -> Result<(), RequestRefusal> {
         self.check_order_among(&self.facts(), &self.standings, now, request, directive)
     }
 
     /// Like [`Self::check_order`], with facts that may be those after another order.
     pub(crate) fn check_order_among(
         &self,
-        facts: &Facts<'_>,
-        standings: &Standings,
+        facts: &PlacementFacts<'_>,
+        standings: &MemberStandings,
         now: Time,
-        request: &Request,
-        directive: &Directive,
-    ) -> Result<(), Refusal> {
-        if self.raft.role != Role::Leader {
-            return Err(Refusal::NotLeader);
+        request: &ControlRequest,
+        directive: &OperatorOrder,
+    ) -> Result<(), RequestRefusal> {
+        if self.raft.role != RaftRole::Leader {
+            return Err(RequestRefusal::NotLeader);
         }
         if !self.has_lease(now) {
-            return Err(Refusal::NoQuorum);
+            return Err(RequestRefusal::NoQuorum);
         }
-        if self.orders.pending.len() >= PENDING_MAX {
-            return Err(Refusal::TooMany(PENDING_MAX));
+        if self.orders.pending.len() >= PENDING_ORDERS_MAX {
+            return Err(RequestRefusal::TooManyOrders(PENDING_ORDERS_MAX));
         }
         let known = |name: &Name| self.raft.member(name).is_some();
         match directive {
-            Directive::Drain(name) if !known(name) => Err(Refusal::Unknown(name.clone())),
-            Directive::Drain(name) if self.ledger.owner() == Some(name) => {
-                self.target_among(facts, now, None, request).map(drop)
+            OperatorOrder::Drain(name) if !known(name) => Err(RequestRefusal::UnknownMember(name.clone())),
+            OperatorOrder::Drain(name) if self.ledger.owner() == Some(name) => {
+                self.transfer_target_among(facts, now, None, request).map(drop)
             }
-            Directive::Drain(name) if self.ledger.assignment.has_member(name) => match request.while_paused {
-                WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
-                WhilePaused::Refuse | WhilePaused::Move => {
-                    facts.check_substitutes(standings, name, request.departure())
+            OperatorOrder::Drain(name) if self.ledger.assignment.has_member(name) => {
+                match request.pause_policy {
+                    PausePolicy::Refuse if self.ledger.paused.is_some() => Err(RequestRefusal::Paused),
+                    PausePolicy::Refuse | PausePolicy::Move => {
+                        facts.check_substitutes(standings, name, request.departure())
+                    }
                 }
-            },
-            // Allow undraining a member that has left the cluster, if the ledger still lists it as drained.
-            Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
-                Err(Refusal::Unknown(name.clone()))
             }
-            Directive::Drain(_) | Directive::Undrain(_) | Directive::Pause | Directive::Resume => Ok(()),
+            // Allow undraining a member that has left the cluster, if the ledger still lists it as drained.
+            OperatorOrder::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
+                Err(RequestRefusal::UnknownMember(name.clone()))
+            }
+            OperatorOrder::Drain(_)
+            | OperatorOrder::Undrain(_)
+            | OperatorOrder::Pause
+            | OperatorOrder::Resume => Ok(()),
         }
     }
 
     /// Returns the switchover to start after `directive` has been applied. A switchover is needed only if this member
     /// is the owner and has just been drained.
-    pub(crate) fn transfer_after(
+    pub(crate) fn transfer_after_order(
         &self,
-        now: Now,
-        request: &Request,
-        directive: &Directive,
-    ) -> Result<Option<Request>, Refusal> {
+        now: StepTime,
+        request: &ControlRequest,
+        directive: &OperatorOrder,
+    ) -> Result<Option<ControlRequest>, RequestRefusal> {
         let me = &self.settings.me;
-        if !matches!(directive, Directive::Drain(name) if name == me) || !self.is_owner() {
+        if !matches!(directive, OperatorOrder::Drain(name) if name == me) || !self.is_owner() {
             return Ok(None);
         }
         // Ignore a pause here, because `check_order` already checked for one when the order arrived.
-        let transfer =
-            Request { while_paused: WhilePaused::Move, ..request.as_transfer(Cause::Drain.reason(me, "")) };
-        match self.target(now.time, None, &transfer) {
+        let transfer = ControlRequest {
+            pause_policy: PausePolicy::Move,
+            ..request.as_transfer(SwitchoverCause::Drain.reason(me, ""))
+        };
+        match self.transfer_target(now.time, None, &transfer) {
             Ok(_) => Ok(Some(transfer)),
-            Err(refusal @ Refusal::UnderWay(_)) => Err(refusal),
-            Err(refusal) => Err(Refusal::StillOwns(me.clone(), refusal.to_string())),
+            Err(refusal @ RequestRefusal::MoveInProgress(_)) => Err(refusal),
+            Err(refusal) => Err(RequestRefusal::StillOwns(me.clone(), refusal.to_string())),
         }
     }
 }

@@ -12,16 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::decide::choice::evidence::reachability::PortFinding;
-use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::timing::{ROUTE_LAG_MAX, STALL_MEMORY, UNATTENDED_LIMIT};
-use crate::decide::{Effect, Engine, Peer};
+use crate::decide::{Effect, Engine, PeerReport};
 use vipd_model::{
-    CheckIntervals, Health, Member, Name, OnUnreachable, PORTS_MAX, Part, PartState, PortSet, Time,
+    BackendCheckIntervals, Health, MemberDescription, Name, PORTS_MAX, PortSet, ServicePart,
+    ServicePartState, Time, UnreachablePortPolicy,
 };
 
 /// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Contact {
+pub struct PeerContact {
     /// True if the observer has lost contact with the other member's vipd.
     pub is_missed: bool,
     /// Whether the other member serves clients, according to its own report. This is a second opinion for peers that
@@ -30,17 +31,17 @@ pub struct Contact {
     pub serves: Option<bool>,
     /// Whether the report used for `serves` shows a failure of the member's HAProxy or service port.
     pub has_failed: bool,
-    pub ports: Ports,
+    pub ports: ProbedPorts,
     /// Whether the other member's HAProxy answers on the connections that its kernel accepts. `None` if it is not being
     /// asked, or if the result is not clear yet.
     pub haproxy_answers: Option<bool>,
     /// True while the observer waits for the other member's vipd to restart.
-    pub is_awaited: bool,
+    pub is_restart_awaited: bool,
 }
 
 /// The results of probing one member's service ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Ports {
+pub struct ProbedPorts {
     pub open: PortSet,
     /// The ports that used to accept probes, but no longer do.
     pub closed: PortSet,
@@ -48,7 +49,7 @@ pub struct Ports {
     pub unanswered: PortSet,
 }
 
-impl Ports {
+impl ProbedPorts {
     pub fn misses(self, port: u16) -> bool {
         self.closed.contains(port) || self.unanswered.contains(port)
     }
@@ -65,7 +66,7 @@ impl Ports {
 
 /// The instructions for the probe task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ProbePlan {
+pub struct PortProbePlan {
     /// The service ports to probe on each other member. The flag is true if the result is needed urgently.
     pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
     /// The ports that should answer: those that the operator has named, and those that are reached on some member. Any
@@ -90,24 +91,24 @@ pub struct ProbePlan {
     /// The local ports that the other members cannot connect to.
     pub suspected_ports: PortSet,
     /// HAProxy has no free slot somewhere, so the task looks whether clients wait for one.
-    pub is_full: bool,
+    pub is_at_maxconn: bool,
     /// This member is drained and has lately had an Elastic IP, so the task looks whether new clients still arrive.
     pub watches_arrivals: bool,
 }
 
 /// What the probe task has found.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ProbeView {
+pub struct PortProbeView {
     /// Where the others can probe this member.
     pub own_ports: Vec<SocketAddr>,
     /// What this host's sockets show of the declared parts.
-    pub parts: BTreeMap<Part, PartState>,
+    pub parts: BTreeMap<ServicePart, ServicePartState>,
     /// The frontends that bind a service port. `None` if haproxy.cfg does not tell.
     pub service_frontends: Option<BTreeSet<String>>,
-    pub check_intervals: CheckIntervals,
-    pub ports: BTreeMap<Name, Ports>,
+    pub check_intervals: BackendCheckIntervals,
+    pub ports: BTreeMap<Name, ProbedPorts>,
     /// The members that refuse connections to all ports that used to be open, as opposed to not responding.
-    pub refusing: BTreeSet<Name>,
+    pub refusing_members: BTreeSet<Name>,
     /// For the unattended members: whether HAProxy answers.
     pub haproxy_answers: BTreeMap<Name, bool>,
     /// The local ports on which a client has lately completed a handshake. `None` until the sockets have been sampled
@@ -120,21 +121,21 @@ pub struct ProbeView {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Contacts {
+pub(crate) struct PeerContacts {
     /// For each `(observer, member)` pair, when we learned that the observer had lost contact with the member.
     missed: BTreeMap<(Name, Name), Time>,
     /// The contacts as they were last announced.
-    announced: BTreeMap<Name, Contact>,
-    plan: ProbePlan,
-    view: ProbeView,
+    announced: BTreeMap<Name, PeerContact>,
+    plan: PortProbePlan,
+    view: PortProbeView,
 }
 
-impl Contacts {
-    pub(crate) fn on_probed(&mut self, view: ProbeView) {
+impl PeerContacts {
+    pub(crate) fn on_probed(&mut self, view: PortProbeView) {
         self.view = view;
     }
 
-    pub(crate) fn view(&self) -> &ProbeView {
+    pub(crate) fn view(&self) -> &PortProbeView {
         &self.view
     }
 
@@ -148,19 +149,19 @@ impl Contacts {
     }
 
     /// Returns when we last learned that some member had lost contact with `name`.
-    fn asked_about(&self, name: &Name) -> Option<Time> {
+    fn missed_since(&self, name: &Name) -> Option<Time> {
         self.missed.iter().filter(|((_, missed), _)| missed == name).map(|(_, since)| *since).max()
     }
 
     pub(crate) fn publish(
         &mut self,
-        contacts: BTreeMap<Name, Contact>,
-        plan: ProbePlan,
+        contacts: BTreeMap<Name, PeerContact>,
+        plan: PortProbePlan,
         out: &mut Vec<Effect>,
     ) {
         if contacts != self.announced {
             self.announced = contacts;
-            out.push(Effect::Announce);
+            out.push(Effect::PublishReport);
         }
         if plan != self.plan {
             self.plan = plan.clone();
@@ -176,50 +177,50 @@ impl Engine {
         let own = self.standings.iter().filter(|(_, record)| record.is_missed);
         let mut all: Vec<_> =
             own.map(|(name, _)| ((self.settings.me.clone(), name.clone()), self.now)).collect();
-        for (asker, report) in self.peers.iter().filter(|(_, report)| report.reachable) {
+        for (asker, report) in self.peers.iter().filter(|(_, report)| report.is_reachable) {
             let missed = report.contacts.iter().filter(|(_, contact)| contact.is_missed);
-            all.extend(missed.map(|(name, _)| ((asker.clone(), name.clone()), report.heard)));
+            all.extend(missed.map(|(name, _)| ((asker.clone(), name.clone()), report.received_at)));
         }
         all
     }
 
-    pub(crate) fn contact_with(&self, name: &Name) -> Contact {
-        let asked = self.contacts.asked_about(name);
+    pub(crate) fn contact_with(&self, name: &Name) -> PeerContact {
+        let asked = self.contacts.missed_since(name);
         let answer = self
             .peers
             .get(name)
-            .filter(|report| report.reachable && asked.is_some_and(|at| report.heard >= at));
+            .filter(|report| report.is_reachable && asked.is_some_and(|at| report.received_at >= at));
         let is_in_doubt = self.standings.get(name).is_some_and(|record| record.may_share_failure);
-        Contact {
+        PeerContact {
             is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
-            serves: answer.map(|report| Service::of(report).is_up() || is_in_doubt),
+            serves: answer.map(|report| ServiceGrade::of(report).is_up() || is_in_doubt),
             has_failed: answer.is_some_and(|report| self.shows_failure(report)),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
             haproxy_answers: self.contacts.view.haproxy_answers.get(name).copied(),
-            is_awaited: self.other_restarts.has(name),
+            is_restart_awaited: self.peer_restarts.is_waiting_for(name),
         }
     }
 
     /// This member's view of each other member, omitting empty entries.
-    pub(crate) fn contacts(&self) -> BTreeMap<Name, Contact> {
+    pub(crate) fn contacts(&self) -> BTreeMap<Name, PeerContact> {
         let others =
             self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
         let contacts = others.map(|name| (name.clone(), self.contact_with(name)));
-        contacts.filter(|(_, contact)| *contact != Contact::default()).collect()
+        contacts.filter(|(_, contact)| *contact != PeerContact::default()).collect()
     }
 
-    pub(crate) fn probe_plan(&self) -> ProbePlan {
-        let named_ports = &self.settings.tunable.service_ports;
+    pub(crate) fn probe_plan(&self) -> PortProbePlan {
+        let named_ports = &self.settings.reloadable.service_ports;
         let probed = PortSet::from_iter(named_ports.iter().copied().take(PORTS_MAX));
-        let is_probing = self.settings.tunable.on_unreachable != OnUnreachable::Off;
+        let is_probing = self.settings.reloadable.on_unreachable != UnreachablePortPolicy::Off;
         let private_ips =
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
-        let of_clients = ProbePlan {
+        let of_clients = PortProbePlan {
             private_ips: private_ips.map(IpAddr::V4).collect(),
-            is_full: !self.checkup.no_slot.is_empty(),
+            is_at_maxconn: !self.health_summary.no_slot.is_empty(),
             watches_arrivals: self.ledger.drained.contains(&self.settings.me)
                 && self.has_had_elastic_ip_within(ROUTE_LAG_MAX),
-            ..ProbePlan::default()
+            ..PortProbePlan::default()
         };
         // The declared parts need a list of the local sockets, also without probes.
         if !is_probing && named_ports.is_empty() {
@@ -233,36 +234,36 @@ impl Engine {
             ports.retain(|address| probed.is_empty() || probed.contains(address.port()));
             let is_stopping = report.is_some_and(|report| report.is_stopping);
             // A new leader may leave the clients on the HAProxy of an owner whose vipd has exited.
-            let has_clients = self.ledger.owner() == Some(name) && report.is_some_and(Peer::is_gone);
+            let has_clients = self.ledger.owner() == Some(name) && report.is_some_and(PeerReport::is_gone);
             // Without a leader, only the probes notice soon that a host is lost.
-            let is_unwatched = self.other_restarts.has(name)
-                || (self.other_restarts.holds_elections() && self.ledger.assignment.has_member(name));
+            let is_unwatched = self.peer_restarts.is_waiting_for(name)
+                || (self.peer_restarts.holds_elections() && self.ledger.assignment.has_member(name));
             let is_urgent =
-                is_stopping || has_clients || is_unwatched || self.contacts.asked_about(name).is_some();
+                is_stopping || has_clients || is_unwatched || self.contacts.missed_since(name).is_some();
             Some((name.clone(), (ports, is_urgent)))
         });
         let targets: BTreeMap<_, _> = targets.collect();
-        ProbePlan {
+        PortProbePlan {
             expected_ports: if probed.is_empty() { self.reached_ports() } else { probed },
             unattended: targets.keys().filter(|name| self.is_unattended(name)).cloned().collect(),
             targets,
             named_ports: named_ports.clone(),
             lists_ports: !self.health().is_unhealthy() && !self.is_witness(&self.settings.me),
             is_healthy: matches!(self.health(), Health::Healthy | Health::NotChecked),
-            haproxy_process: self.checkup.process,
+            haproxy_process: self.health_summary.process,
             are_frontends_enabled: self
-                .checkup
+                .health_summary
                 .proxies_down
                 .as_ref()
                 .is_some_and(|down| !down.has_disabled_frontend),
-            suspected_ports: self.reachability.suspected_ports(),
+            suspected_ports: self.port_reachability.suspected_ports(),
             ..of_clients
         }
     }
 
     /// The ports that some member reaches on some host.
     fn reached_ports(&self) -> PortSet {
-        let reports = self.peers.values().filter(|report| report.reachable);
+        let reports = self.peers.values().filter(|report| report.is_reachable);
         let theirs = reports.flat_map(|report| report.contacts.values()).map(|contact| &contact.ports);
         theirs.chain(self.contacts.view.ports.values()).flat_map(|ports| ports.open.iter()).collect()
     }
@@ -271,17 +272,17 @@ impl Engine {
     /// after the address should have moved, because asking costs HAProxy's servers a connection each time.
     fn is_unattended(&self, name: &Name) -> bool {
         self.contacts
-            .asked_about(name)
+            .missed_since(name)
             .is_some_and(|since| self.now.since(since) < UNATTENDED_LIMIT + STALL_MEMORY)
             && self.ledger.assignment.may_have_elastic_ip(name)
-            && !self.peers.get(name).is_some_and(Peer::is_gone)
+            && !self.peers.get(name).is_some_and(PeerReport::is_gone)
             && !self.facts().members.is_still_heard(name)
     }
 
     /// Guesses where to probe `member` if it serves Elastic IPs but has not sent us a report yet. We assume that its
     /// HAProxy uses the same ports as ours. This matters after a restart of the whole cluster: without probes, the last
     /// member to come back would lose its Elastic IPs.
-    fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
+    fn presumed_ports(&self, member: &MemberDescription) -> Option<Vec<SocketAddr>> {
         if !self.ledger.assignment.may_have_elastic_ip(&member.name) {
             return None;
         }
@@ -293,7 +294,7 @@ impl Engine {
 
     /// Where the others can probe this member.
     pub(crate) fn service_ports(&self) -> &[SocketAddr] {
-        if self.settings.tunable.on_unreachable == OnUnreachable::Off {
+        if self.settings.reloadable.on_unreachable == UnreachablePortPolicy::Off {
             &[]
         } else {
             &self.contacts.view.own_ports
@@ -302,15 +303,15 @@ impl Engine {
 
     /// Returns the local service port that no other member can reach, if any, with the finding on that port.
     pub(crate) fn closed_port(&self) -> Option<(u16, PortFinding)> {
-        self.reachability.finding()
+        self.port_reachability.finding()
     }
 
     /// Returns true if HAProxy's socket is gone although the probes still reach all its ports. The member stays unhealthy, because
     /// another program may have those ports. Only `status` and the metrics read this.
     pub(crate) fn has_socket_moved(&self) -> bool {
-        let reports = self.peers.values().filter(|report| report.reachable);
+        let reports = self.peers.values().filter(|report| report.is_reachable);
         let mut probed = reports.filter_map(|report| report.contacts.get(&self.settings.me));
-        self.checkup.has_only_lost_socket
+        self.health_summary.has_only_lost_socket
             && probed.any(|contact| contact.ports.is_any_open() && contact.ports.closed.is_empty())
     }
 

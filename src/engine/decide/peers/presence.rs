@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::decide::timing::{ABSENCE_MIN, LEADER_SILENCE_TIMEOUTS, REPORT_TIMEOUT, TOLERATED_SYNC};
-use crate::decide::{Engine, RaftView, Role, Settings};
+use crate::decide::{Engine, MemberSettings, RaftRole, RaftView};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{DiskProblem, Incarnation, Name, Time};
 
@@ -31,17 +31,17 @@ impl Engine {
     /// Returns true if `name` has reported recently. This does not prove that it receives the leader's appends: see
     /// [`is_present`](Self::is_present).
     pub(crate) fn is_reachable(&self, name: &Name) -> bool {
-        *name == self.settings.me || self.peers.get(name).is_some_and(|p| p.reachable)
+        *name == self.settings.me || self.peers.get(name).is_some_and(|p| p.is_reachable)
     }
 
     /// Whether another member reports that its disk hangs. It may still acknowledge heartbeats, but it can neither vote
     /// nor store an entry.
     pub(crate) fn has_hung_disk(&self, name: &Name) -> bool {
-        self.peers.get(name).is_some_and(|peer| matches!(peer.disk, Some(DiskProblem::Stalled(_))))
+        self.peers.get(name).is_some_and(|peer| matches!(peer.disk_problem, Some(DiskProblem::Stalled(_))))
     }
 
     pub(crate) fn is_quarantined(&self, name: &Name) -> bool {
-        self.peers.get(name).is_some_and(|peer| peer.quarantined)
+        self.peers.get(name).is_some_and(|peer| peer.is_quarantined)
     }
 
     /// Returns true if `name` has recently acknowledged one of our appends. Always returns true if we are not the
@@ -52,15 +52,15 @@ impl Engine {
 
     pub(crate) fn has_acknowledged(&self, id: Incarnation) -> bool {
         let is_own = id == self.settings.my_incarnation;
-        if self.raft.role != Role::Leader || is_own || mutant::on(Mutant::PresentByAppends) {
+        if self.raft.role != RaftRole::Leader || is_own || mutant::on(Mutant::PresentByAppends) {
             return true;
         }
-        let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk);
+        let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk_problem);
         let patience = absent_after(self.settings.election_max) + sync_allowance(disk);
         // Suspend the timeout during a transfer. The leader sends no appends then, so there is nothing to acknowledge.
         let is_recent =
             |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
-        match self.lease.acknowledged(id) {
+        match self.lease.last_acknowledged(id) {
             Some(sent) => is_recent(sent),
             // A new leader has no acknowledgements yet, so members get a grace period. There are two exceptions: a
             // previous leader that fell silent, and a member that ignored a transfer. Those two must acknowledge an
@@ -75,8 +75,8 @@ impl Engine {
 
     /// Like `has_acknowledged`, but without a new leader's grace period. A membership change needs actual
     /// acknowledgements from a majority of the remaining voters.
-    pub(crate) fn has_answered(&self, id: Incarnation) -> bool {
-        let is_known = id == self.settings.my_incarnation || self.lease.acknowledged(id).is_some();
+    pub(crate) fn has_acknowledged_without_grace(&self, id: Incarnation) -> bool {
+        let is_known = id == self.settings.my_incarnation || self.lease.last_acknowledged(id).is_some();
         (is_known || mutant::on(Mutant::PresentByAppends)) && self.has_acknowledged(id)
     }
 }
@@ -88,17 +88,17 @@ impl Engine {
     /// append arrived. Raft's `leader` field alone is not enough: after a restart it comes from the stored vote, and
     /// may name a dead member. A majority that waits for its leader's restart is a quorum too.
     pub fn has_quorum(&self, now: Time, leader_heard: Option<Time>) -> bool {
-        if self.raft.role == Role::Leader {
+        if self.raft.role == RaftRole::Leader {
             return self.has_lease(now) && !self.depends_on_hung_disk();
         }
-        if self.other_restarts.holds_elections() {
-            return self.is_majority(|name| self.is_reachable(name) || self.is_awaited(name));
+        if self.peer_restarts.holds_elections() {
+            return self.is_majority(|name| self.is_reachable(name) || self.is_restart_awaited(name));
         }
         let patience = self.settings.election_max * LEADER_SILENCE_TIMEOUTS;
         let hears_leader =
             self.raft.leader.is_some() && leader_heard.is_some_and(|at| now.since(at) < patience);
         let report = self.raft.leader_name().and_then(|leader| self.peers.get(leader));
-        hears_leader && !report.is_some_and(|leader| leader.reachable && leader.leads_without_quorum)
+        hears_leader && !report.is_some_and(|leader| leader.is_reachable && leader.leads_without_quorum)
     }
 
     /// Returns true if this member is the leader, but either cannot commit or has had no lease for a while. A new
@@ -106,7 +106,7 @@ impl Engine {
     /// respond.
     pub(crate) fn leads_without_quorum(&self, now: Time) -> bool {
         let is_unanswered = || !self.has_lease(now) && !self.is_majority(|name| self.acknowledges(name));
-        self.raft.role == Role::Leader && (is_unanswered() || self.depends_on_hung_disk())
+        self.raft.role == RaftRole::Leader && (is_unanswered() || self.depends_on_hung_disk())
     }
 
     /// Returns true if this leader cannot commit, because its majority depends on a member with a hung disk.
@@ -117,7 +117,7 @@ impl Engine {
 
     /// Returns true if the predicate `counts` holds for a majority of each voter set.
     pub fn is_majority(&self, counts: impl Fn(&Name) -> bool) -> bool {
-        self.raft.configs.iter().all(|voters| {
+        self.raft.voter_sets.iter().all(|voters| {
             let members = voters.iter().filter_map(|id| self.raft.nodes.get(id));
             members.filter(|member| counts(&member.name)).count() > voters.len() / 2
         })
@@ -132,19 +132,25 @@ pub(crate) struct PastLeaders {
     /// A former leader that fell silent, and when we noticed. Cleared when that member acknowledges an append.
     silent: Option<(Incarnation, Time)>,
     /// True once this process has received an append from another leader, or `stop_restoring` has been called.
-    followed: bool,
+    has_followed_leader: bool,
 }
 
 impl PastLeaders {
     /// Records the previous leader, and whether it fell silent.
-    pub(crate) fn on_raft_changed(&mut self, before: &RaftView, view: &RaftView, now: Time, own: &Settings) {
+    pub(crate) fn on_raft_changed(
+        &mut self,
+        before: &RaftView,
+        view: &RaftView,
+        now: Time,
+        own: &MemberSettings,
+    ) {
         // Only an append proves that another member leads. After a restart, Raft reports the leader that it
         // last voted for, which may be dead.
-        self.followed |= view.heard.is_some();
+        self.has_followed_leader |= view.last_append_at.is_some();
         let other = before.leader.filter(|id| *id != own.my_incarnation);
         self.last = other.map(|id| (id, now)).or(self.last);
         if before.term != view.term || before.role != view.role {
-            self.note_silent(view.heard, now, own.election_max);
+            self.note_silent(view.last_append_at, now, own.election_max);
         }
     }
 
@@ -174,10 +180,10 @@ impl PastLeaders {
     /// Returns true if this member, once elected, should give the VIP back to the owner from before the restart.
     /// Becomes false after this process has heard from another leader or has passed the leadership on once.
     pub(crate) fn restores_owner(&self) -> bool {
-        !self.followed
+        !self.has_followed_leader
     }
 
     pub(crate) fn stop_restoring(&mut self) {
-        self.followed = true;
+        self.has_followed_leader = true;
     }
 }

@@ -5,9 +5,9 @@ use vipd_model::{Name, Time};
 
 /// When each member's HAProxy has failed to answer, within the last `STALL_MEMORY`.
 #[derive(Debug, Default)]
-pub struct Stalls(Vec<(Name, Time)>);
+pub struct HaproxyStallTracker(Vec<(Name, Time)>);
 
-impl Stalls {
+impl HaproxyStallTracker {
     /// Records `answer`, which is `None` if there was no connection. Returns whether HAProxy counts as answering. One
     /// stall leaves that open, and a second one decides it, whatever came in between.
     pub fn judge(&mut self, name: &Name, answer: Option<bool>, now: Time) -> Option<bool> {
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn stalls_add_up_until_they_are_forgotten() {
-        let (mut stalls, name) = (Stalls::default(), "az-a".parse().unwrap());
+        let (mut stalls, name) = (HaproxyStallTracker::default(), "az-a".parse().unwrap());
         for (second, answer, expected) in [
             (0, None, None),
             (1, Some(true), Some(true)),

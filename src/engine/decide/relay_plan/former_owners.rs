@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::decide::Now;
-use crate::ledger::{Kind, Ledger};
+use crate::decide::StepTime;
+use crate::ledger::{Ledger, MoveKind};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Name, Term, Time, WallMs};
 
@@ -27,12 +27,12 @@ pub(super) struct FormerOwners {
 }
 
 /// Records that a member lost its routes, either in a move or because zonal routing was turned off.
-struct Loss<'a> {
+struct OwnershipLoss<'a> {
     member: &'a Name,
     epoch: Epoch,
     was_planned: bool,
     /// The wall-clock time of the loss. Set only if the loss happened before this process started.
-    earlier: Option<WallMs>,
+    time_if_before_start: Option<WallMs>,
 }
 
 impl FormerOwners {
@@ -51,9 +51,10 @@ impl FormerOwners {
     /// Updates the former owners from the moves in the ledger. A former owner's time limit starts when we apply the
     /// move locally, because the ledger's timestamp comes from another host's wall clock. That timestamp is used only
     /// for moves made before this process started.
-    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
+    pub(super) fn on_applied(&mut self, now: StepTime, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
-        for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {
+        for OwnershipLoss { member, epoch, was_planned, time_if_before_start: earlier } in self.losses(ledger)
+        {
             if !in_ledger.insert(member) || self.get(member).is_some_and(|known| known.epoch == epoch) {
                 continue;
             }
@@ -73,17 +74,17 @@ impl FormerOwners {
     }
 
     /// Returns each case in the ledger where a member lost its routes, newest first.
-    fn losses<'a>(&self, ledger: &'a Ledger) -> Vec<Loss<'a>> {
+    fn losses<'a>(&self, ledger: &'a Ledger) -> Vec<OwnershipLoss<'a>> {
         let is_earlier = |term: Term| self.first_term.is_none_or(|first| term <= first);
         let mut losses = Vec::new();
         for moved in ledger.moves.iter().rev() {
             let (was_planned, earlier) =
-                (moved.kind == Kind::Switchover, is_earlier(moved.term).then_some(moved.at));
-            losses.extend(moved.from.iter().map(|member| Loss {
+                (moved.kind == MoveKind::Switchover, is_earlier(moved.term).then_some(moved.at));
+            losses.extend(moved.from.iter().map(|member| OwnershipLoss {
                 member,
                 epoch: moved.epoch,
                 was_planned,
-                earlier,
+                time_if_before_start: earlier,
             }));
         }
         if let Some((term, at)) = ledger.assignment.ended
@@ -91,11 +92,11 @@ impl FormerOwners {
         {
             let (epoch, earlier) =
                 (Epoch(ledger.assignment.version), (is_earlier(term) && !self.was_zonal).then_some(at));
-            losses.extend(ledger.members.iter().map(|member| Loss {
+            losses.extend(ledger.members.iter().map(|member| OwnershipLoss {
                 member,
                 epoch,
                 was_planned: true,
-                earlier,
+                time_if_before_start: earlier,
             }));
             losses.sort_by_key(|loss| std::cmp::Reverse(loss.epoch));
         }

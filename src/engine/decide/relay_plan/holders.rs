@@ -3,16 +3,16 @@
 //! Leaving a member out resets its connections. But a lost host must be left out soon: a search offers a packet to one
 //! member at a time, and a lost host never sends the packet back.
 
-use super::{Probed, Relay, Situation};
-use crate::decide::Peer;
+use super::{RelayInputs, RelayPlanner, TunnelProbeResult};
+use crate::decide::PeerReport;
 use crate::decide::timing::{CUT_OFF_GRACE, SILENCE_GRACE};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
 
-impl Relay {
+impl RelayPlanner {
     /// Returns true if `name` may have open connections. A member keeps the VIP while it has connections, and its kernel
     /// reports the VIP in probe responses even if its vipd is not running.
-    pub(super) fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
+    pub(super) fn may_hold_connections(&self, s: &RelayInputs<'_>, name: &Name) -> bool {
         let is_zonal = s.ledger.assignment.is_zonal;
         let former = if is_zonal { None } else { self.former_owners.get(name) };
         let is_within_limit = is_zonal || former.is_some_and(|former| s.now < former.until);
@@ -29,33 +29,38 @@ impl Relay {
         if peer.is_some_and(cannot_serve) {
             return false;
         }
-        let Some(probed) = self.view.probed.get(name) else { return true };
+        let Some(probed) = self.view.tunnel_probes.get(name) else { return true };
         // A response from before a move says nothing about the former owner.
-        let is_current = former.is_none_or(|former| probed.heard > former.since);
+        let is_current = former.is_none_or(|former| probed.heard_at > former.since);
         let state = if is_current { probed.state } else { None };
         // With zonal routing a member serves as soon as it has the VIP, which its report may show before a probe does.
         let has_address = state.is_none_or(|state| state.has_address)
-            || (is_zonal && peer.is_some_and(|peer| peer.reachable && peer.has_addresses));
+            || (is_zonal && peer.is_some_and(|peer| peer.is_reachable && peer.has_addresses));
         if is_current && self.is_cut_off(s) && probed.silence() < CUT_OFF_GRACE {
             return has_address;
         }
         let is_lost = self.failed_while_routed(s, name, probed).is_some_and(|failed| {
-            (state.is_none() || probed.heard < failed) && probed.asked >= failed + SILENCE_GRACE
+            (state.is_none() || probed.heard_at < failed) && probed.sent_at >= failed + SILENCE_GRACE
         });
         has_address && !is_lost && !probed.is_silent()
     }
 
     /// Returns true if no member answers, so that this host is probably the one that is cut off. It then assumes for a while
     /// that the others still have their connections, or it would reset those as soon as its network is back.
-    fn is_cut_off(&self, s: &Situation<'_>) -> bool {
+    fn is_cut_off(&self, s: &RelayInputs<'_>) -> bool {
         // A witness never answers. With single routing, its silence must not delay the resets for a lost former owner.
-        let known_hosts = self.view.probed.values().filter(|other| other.state.is_some()).count();
+        let known_hosts = self.view.tunnel_probes.values().filter(|other| other.state.is_some()).count();
         self.view.stays_isolated() && (known_hosts > 1 || s.ledger.assignment.is_zonal)
     }
 
     /// Returns when `name` was declared lost, if it had a route when it fell silent. Its clients are waiting for their
     /// resets, so its kernel gets only `SILENCE_GRACE` to answer. Any other member gets the probes' full timeout.
-    fn failed_while_routed(&self, s: &Situation<'_>, name: &Name, probed: &Probed) -> Option<Time> {
+    fn failed_while_routed(
+        &self,
+        s: &RelayInputs<'_>,
+        name: &Name,
+        probed: &TunnelProbeResult,
+    ) -> Option<Time> {
         if !s.ledger.assignment.is_zonal {
             return self
                 .former_owners
@@ -63,7 +68,7 @@ impl Relay {
                 .filter(|former| !former.was_planned)
                 .map(|former| former.since);
         }
-        let was_routed = self.last_routed.get(name).is_some_and(|at| *at >= probed.heard);
+        let was_routed = self.last_routed.get(name).is_some_and(|at| *at >= probed.heard_at);
         // Unlike a failover, a standing is only this member's opinion, which is unreliable if it hears nobody.
         if !was_routed || self.view.is_isolated() {
             return None;
@@ -72,7 +77,7 @@ impl Relay {
     }
 
     /// Records who has routes now, because a member may lose its routes before this one declares it lost.
-    pub(super) fn note_routes(&mut self, s: &Situation<'_>) {
+    pub(super) fn note_routes(&mut self, s: &RelayInputs<'_>) {
         self.last_routed.retain(|name, _| s.raft.member(name).is_some());
         let members = s.raft.members().map(|(_, member)| &member.name);
         let assignees = members.filter(|name| s.ledger.assignment.may_have_table(name));
@@ -84,6 +89,6 @@ impl Relay {
 
 /// Whether forwarding to `peer` is useless, because its relay is off or it is ineligible. EC2 may drop the responses of
 /// an ineligible host. A drained member can still serve, because a drain does not set `ineligible`.
-fn cannot_serve(peer: &Peer) -> bool {
-    peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
+fn cannot_serve(peer: &PeerReport) -> bool {
+    peer.ineligible.is_some() || (peer.is_reachable && peer.relay.is_none())
 }

@@ -4,7 +4,7 @@
 //! - New connections go to the owner, wherever the routes lead.
 //! - A former owner keeps serving its existing connections until they close or `relay.limit_s` has passed.
 //!
-//! [`Relay::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
+//! [`RelayPlanner::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
 //! member's kernel, because a member's vipd may be dead or frozen. This requires a permit, because the directions take
 //! clients away from other hosts. If no owner has a permit, each member directs its own kernel from its local state.
 //! [`zonal`] has the plan for zonal routing.
@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::former_owners::FormerOwners;
-use self::predecessors::Predecessors;
-pub use self::view::{HostState, Probed, RelayReport, RelayView};
-use super::choice::evidence::standing::Standings;
+use self::predecessors::RelayPredecessors;
+pub use self::view::{ProbedHostState, RelayReport, RelayView, TunnelProbeResult};
+use super::choice::evidence::standing::MemberStandings;
 use super::timing::{
     ADDRESS_LINGER, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT, ROUTE_LAG_MAX, STALL_GRACE,
 };
-use super::{Effect, Notice, Now, Peer, RaftView, Role};
+use super::{Effect, LogNotice, PeerReport, RaftRole, RaftView, StepTime};
 use crate::ledger::Ledger;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Name, Time};
@@ -34,16 +34,16 @@ use vipd_model::{Epoch, Name, Time};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
     /// The directions for the local kernel. The kernel ignores them while it is receiving directions from an owner.
-    pub directions: Directions,
+    pub directions: RelayDirections,
     /// The epoch of the claim that authorizes this member to send directions to the kernels. Set only while this member
     /// has a permit and can serve clients.
     pub claim: Option<Epoch>,
     /// The directions to send to each host under `claim`, in the order in which they are sent.
-    pub directed: Vec<(Name, Directions)>,
+    pub directed_hosts: Vec<(Name, RelayDirections)>,
     /// The hosts that this owner stops directing, so that each host's own vipd takes over. Without an explicit release,
     /// a kernel would keep following the owner's last directions for some seconds, even if they are stale.
-    pub released: Vec<Name>,
-    pub sockets: Sockets,
+    pub released_hosts: Vec<Name>,
+    pub socket_action: SocketAction,
     /// True if this host's forwarding rules must stay in place after vipd exits, because packets may still need them.
     pub outlasts_vipd: bool,
 }
@@ -61,7 +61,7 @@ impl RelayPlan {
         let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
         let asks_several = self.directions.is_searching(host) && other_holders > 1;
         let misses_holder = self.directions.holders.iter().any(|holder| view.may_be_lost(holder));
-        if asks_several || misses_holder || view.probed.values().any(Probed::is_silent) {
+        if asks_several || misses_holder || view.tunnel_probes.values().any(TunnelProbeResult::is_silent) {
             FAST_PROBE_INTERVAL
         } else {
             PROBE_INTERVAL
@@ -72,33 +72,33 @@ impl RelayPlan {
 /// Where a kernel sends the packets that it cannot serve. A kernel never forwards to its own host, even if that host is
 /// listed here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Directions {
+pub struct RelayDirections {
     /// The member that takes new connections. If `None`, each host serves the new connections that it receives.
-    pub new: Option<Name>,
+    pub new_connections_to: Option<Name>,
     /// The member that takes a new connection if this host has no listener on the connection's port.
     pub spare: Option<Name>,
     /// The members that may have open connections.
     pub holders: BTreeSet<Name>,
     /// The members of `holders` that have served this host's clients, or may do so as its `spare`. They are tried first.
-    pub likely: BTreeSet<Name>,
+    pub likely_holders: BTreeSet<Name>,
     /// True if a move has just brought another member's clients to this host. If false, the host does not search the
     /// other members for a connection until its own kernel has tried to reset that connection. This costs the client
     /// one retransmission.
     pub has_moved: bool,
 }
 
-impl Directions {
+impl RelayDirections {
     /// Returns true if `host` must check every packet for a local socket, because the packet may belong to another
     /// member.
     pub fn is_searching(&self, host: &Name) -> bool {
         let is_other = |member: &Name| member != host;
-        self.new.iter().any(is_other) || (self.has_moved && self.holders.iter().any(is_other))
+        self.new_connections_to.iter().any(is_other) || (self.has_moved && self.holders.iter().any(is_other))
     }
 }
 
 /// What to do with the local sockets of client connections to the VIPs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Sockets {
+pub enum SocketAction {
     #[default]
     Ignore,
     Count,
@@ -108,16 +108,16 @@ pub enum Sockets {
 }
 
 /// The engine state that the relay needs.
-pub(super) struct Situation<'a> {
+pub(super) struct RelayInputs<'a> {
     pub(super) now: Time,
     pub(super) me: &'a Name,
     pub(super) owner: Option<&'a Name>,
     /// The epoch of this member's permit to act as owner; `None` if it has no permit now.
     pub(super) claim: Option<Epoch>,
     pub(super) raft: &'a RaftView,
-    pub(super) peers: &'a BTreeMap<Name, Peer>,
+    pub(super) peers: &'a BTreeMap<Name, PeerReport>,
     pub(super) ledger: &'a Ledger,
-    pub(super) standings: &'a Standings,
+    pub(super) standings: &'a MemberStandings,
     /// Whether any VIP is on the interface.
     pub(super) has_address: bool,
     /// Whether this host would answer a new connection.
@@ -129,19 +129,19 @@ pub(super) struct Situation<'a> {
 
 /// What this member knows of the relay.
 #[derive(Debug, Default)]
-pub(super) struct Relay {
-    started: Time,
+pub(super) struct RelayPlanner {
+    started_at: Time,
     view: RelayView,
     plan: RelayPlan,
     former_owners: FormerOwners,
     /// With single routing: the member that should receive new connections.
-    taker: Option<Name>,
+    forward_target: Option<Name>,
     /// With zonal routing: maps each host that forwards new connections to the member that receives them.
     substitutes: BTreeMap<Name, Name>,
     /// The hosts whose forwarding has stalled, meaning that the TCP handshakes they forward do not complete. The value
     /// is true if the host serves new connections itself instead.
     stalled: BTreeMap<Name, bool>,
-    predecessors: Predecessors,
+    predecessors: RelayPredecessors,
     /// With zonal routing: when this member was left without any assigned route.
     unassigned_since: Option<Time>,
     /// When this member learned that the routing is zonal.
@@ -150,7 +150,7 @@ pub(super) struct Relay {
     last_silent: BTreeMap<Name, Time>,
     /// With zonal routing: when each member last had a route, or was the substitute of a host.
     last_routed: BTreeMap<Name, Time>,
-    /// When the plan switched to `Sockets::Count`.
+    /// When the plan switched to `SocketAction::Count`.
     counting_since: Option<Time>,
     /// When HAProxy was first seen to be frozen.
     frozen_since: Option<Time>,
@@ -160,14 +160,14 @@ pub(super) struct Relay {
 }
 
 /// Computing the plan.
-impl Relay {
-    fn plan(&mut self, s: &Situation<'_>) -> RelayPlan {
+impl RelayPlanner {
+    fn plan(&mut self, s: &RelayInputs<'_>) -> RelayPlan {
         // A new owner sends no directions until it can serve clients. Until then the kernels keep their last
         // directions.
         let claim = if s.serves { s.claim } else { None };
         let wanted = self.directions(s);
         let (own, others) = self.for_each_host(s, |_, _| wanted.clone());
-        self.taker = wanted.new;
+        self.forward_target = wanted.new_connections_to;
         // Update this host first. Once the routes change, it receives packets for the former owners' connections, and
         // must already know where to forward them.
         let directed = [(s.me.clone(), own.clone())].into_iter().chain(others);
@@ -176,9 +176,9 @@ impl Relay {
         RelayPlan {
             directions: own,
             claim,
-            directed: if claim.is_some() { directed.collect() } else { Vec::new() },
-            released: Vec::new(),
-            sockets: self.sockets(s),
+            directed_hosts: if claim.is_some() { directed.collect() } else { Vec::new() },
+            released_hosts: Vec::new(),
+            socket_action: self.socket_action(s),
             // Keep the forwarding rules if the membership is not known yet. Clients may still depend on rules that the
             // previous vipd process installed.
             outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic || s.raft.nodes.is_empty(),
@@ -190,9 +190,9 @@ impl Relay {
     /// connections itself, if it can.
     fn for_each_host(
         &mut self,
-        s: &Situation<'_>,
-        wanted: impl Fn(&Self, &Name) -> Directions,
-    ) -> (Directions, Vec<(Name, Directions)>) {
+        s: &RelayInputs<'_>,
+        wanted: impl Fn(&Self, &Name) -> RelayDirections,
+    ) -> (RelayDirections, Vec<(Name, RelayDirections)>) {
         let mut stalled = BTreeMap::new();
         let mut directions_for = |host: &Name| {
             let mut directions = wanted(self, host);
@@ -200,20 +200,22 @@ impl Relay {
             // If a member of `holders` may be dead, try it last. A packet sent to a dead host never reaches the
             // remaining members.
             if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
-                directions.likely.clone_from(&directions.holders);
+                directions.likely_holders.clone_from(&directions.holders);
             }
             directions
-                .likely
+                .likely_holders
                 .retain(|holder| directions.holders.contains(holder) && !self.view.may_be_lost(holder));
-            if directions.new.as_ref().is_some_and(|target| target != host) && self.is_stalled(s.me, host) {
+            if directions.new_connections_to.as_ref().is_some_and(|target| target != host)
+                && self.is_stalled(s.me, host)
+            {
                 let can_serve = self.can_serve(s, host);
-                directions.new.take_if(|_| can_serve);
+                directions.new_connections_to.take_if(|_| can_serve);
                 stalled.insert(host.clone(), can_serve);
             }
             directions
         };
         let own = directions_for(s.me);
-        let others = self.directable(s).map(|host| (host.clone(), directions_for(host))).collect();
+        let others = self.directable_hosts(s).map(|host| (host.clone(), directions_for(host))).collect();
         self.stalled = stalled;
         (own, others)
     }
@@ -228,75 +230,78 @@ impl Relay {
     }
 
     /// Whether `host` would answer a new connection itself. If the host's vipd is silent, uses its last report.
-    fn can_serve(&self, s: &Situation<'_>, host: &Name) -> bool {
+    fn can_serve(&self, s: &RelayInputs<'_>, host: &Name) -> bool {
         if host == s.me {
             return s.serves;
         }
         self.view.state_of(host).is_some_and(|state| state.has_address)
-            && s.peers.get(host).is_some_and(Peer::answers_clients)
+            && s.peers.get(host).is_some_and(PeerReport::answers_clients)
     }
 
     /// Returns the other members whose kernels this member can send directions to.
-    fn directable<'a>(&'a self, s: &'a Situation<'_>) -> impl Iterator<Item = &'a Name> {
+    fn directable_hosts<'a>(&'a self, s: &'a RelayInputs<'_>) -> impl Iterator<Item = &'a Name> {
         self.view
-            .probed
+            .tunnel_probes
             .keys()
             .filter(|name| self.reaches(s.peers, name) && !mutant::on(Mutant::DirectOthers))
     }
 
-    fn directions(&self, s: &Situation<'_>) -> Directions {
-        let Some(owner) = s.owner else { return Directions::default() };
+    fn directions(&self, s: &RelayInputs<'_>) -> RelayDirections {
+        let Some(owner) = s.owner else { return RelayDirections::default() };
         let is_there = owner == s.me || self.view.answers(owner);
-        let former = self.former_owners.iter().filter(|(name, _)| *name != owner && self.may_hold(s, name));
+        let former = self
+            .former_owners
+            .iter()
+            .filter(|(name, _)| *name != owner && self.may_hold_connections(s, name));
         let holders: BTreeSet<Name> =
             is_there.then_some(owner).into_iter().chain(former.map(|(name, _)| name)).cloned().collect();
-        Directions {
-            new: self.takes_new_connections(s, owner).then(|| owner.clone()),
+        RelayDirections {
+            new_connections_to: self.takes_new_connections(s, owner).then(|| owner.clone()),
             spare: None,
-            likely: holders.clone(),
+            likely_holders: holders.clone(),
             holders,
             has_moved: true,
         }
     }
 
-    fn takes_new_connections(&self, s: &Situation<'_>, owner: &Name) -> bool {
+    fn takes_new_connections(&self, s: &RelayInputs<'_>, owner: &Name) -> bool {
         if owner == s.me {
             return s.serves && s.claim.is_some();
         }
         match s.peers.get(owner) {
             _ if !self.reaches(s.peers, owner) => false,
-            Some(peer) if peer.reachable => peer.answers_clients(),
+            Some(peer) if peer.is_reachable => peer.answers_clients(),
             // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host
             // cannot serve.
             _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
         }
     }
 
-    fn sockets(&self, s: &Situation<'_>) -> Sockets {
+    fn socket_action(&self, s: &RelayInputs<'_>) -> SocketAction {
         if s.owner.is_none_or(|owner| owner == s.me) {
-            return Sockets::Ignore;
+            return SocketAction::Ignore;
         }
         let are_useless = !s.has_address || self.has_haproxy_stayed_frozen(s.now);
         let has_owned_lately =
             self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
-            _ if !are_useless => Sockets::Count,
+            _ if !are_useless => SocketAction::Count,
             // We have not owned the VIP lately, so do not close these sockets. Another program may be managing the VIP,
             // for example keepalived during a migration.
-            _ if !has_owned_lately => Sockets::Ignore,
-            Some(0) => Sockets::Ignore,
-            Some(_) | None => Sockets::Close,
+            _ if !has_owned_lately => SocketAction::Ignore,
+            Some(0) => SocketAction::Ignore,
+            Some(_) | None => SocketAction::Close,
         }
     }
 
     /// Returns true if packets can be forwarded between this host and member `name`.
-    pub(super) fn reaches(&self, peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
+    pub(super) fn reaches(&self, peers: &BTreeMap<Name, PeerReport>, name: &Name) -> bool {
         if self.view.problem.is_some() || !self.view.answers(name) {
             return false;
         }
         match peers.get(name) {
-            Some(Peer { relay: Some(report), .. }) => report.problem.is_none(),
-            Some(Peer { reachable: true, .. }) => false,
+            Some(PeerReport { relay: Some(report), .. }) => report.problem.is_none(),
+            Some(PeerReport { is_reachable: true, .. }) => false,
             // We have no relay report from `name`, and its vipd is silent. Assume that forwarding works, because its
             // kernel responds to probes.
             _ => true,
@@ -315,15 +320,16 @@ impl Relay {
     }
 
     /// Computes the plan, and publishes it if it has changed.
-    pub(super) fn follow(&mut self, s: &Situation<'_>, out: &mut Vec<Effect>) {
-        if s.raft.heard.is_some() || s.raft.role == Role::Leader {
+    pub(super) fn follow(&mut self, s: &RelayInputs<'_>, out: &mut Vec<Effect>) {
+        if s.raft.last_append_at.is_some() || s.raft.role == RaftRole::Leader {
             self.former_owners.on_leader(s.raft.term);
         }
         self.frozen_since = s.is_haproxy_frozen.then(|| self.frozen_since.unwrap_or(s.now));
         self.measure_route_lag(s.me, s.unrouted_since);
         self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
         let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };
-        self.counting_since = (plan.sockets == Sockets::Count).then(|| self.counting_since.unwrap_or(s.now));
+        self.counting_since =
+            (plan.socket_action == SocketAction::Count).then(|| self.counting_since.unwrap_or(s.now));
         if plan != self.plan {
             self.plan = plan.clone();
             out.push(Effect::Relay(plan));
@@ -334,42 +340,44 @@ impl Relay {
 /// Returns true if the tunnel works from `host` to `other` and back. Uses the report from `host`, because its probes
 /// take exactly that path. Falls back to the report from `other` if the vipd on `host` is silent. Always returns true
 /// if either end is the local member, whose links are checked by its own probes.
-fn are_linked(s: &Situation<'_>, host: &Name, other: &Name) -> bool {
+fn are_linked(s: &RelayInputs<'_>, host: &Name, other: &Name) -> bool {
     let misses = |from: &Name, to: &Name| {
-        let report = s.peers.get(from).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
+        let report = s.peers.get(from).filter(|peer| peer.is_reachable).and_then(|peer| peer.relay.as_ref());
         report.map(|report| report.unreached.contains(to))
     };
     host == s.me || other == s.me || misses(host, other).or(misses(other, host)) != Some(true)
 }
 
 /// Handling the inputs.
-impl Relay {
+impl RelayPlanner {
     pub(super) fn new(now: Time) -> Self {
-        Self { started: now, ..Self::default() }
+        Self { started_at: now, ..Self::default() }
     }
 
     pub(super) fn on_view(&mut self, view: RelayView, out: &mut Vec<Effect>) {
         let has_ended = self.view.has_traffic && !view.has_traffic;
-        if let Some((_, lag)) = self.route_lag.filter(|(last, _)| has_ended && view.entered == Some(*last)) {
-            out.push(Effect::Report(Notice::TrafficEnded { lag }));
+        if let Some((_, lag)) =
+            self.route_lag.filter(|(last, _)| has_ended && view.last_packet_at == Some(*last))
+        {
+            out.push(Effect::Notify(LogNotice::TrafficEnded { lag }));
         }
         self.view = view;
     }
 
-    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
+    pub(super) fn on_applied(&mut self, now: StepTime, ledger: &Ledger, limit: Duration) {
         self.former_owners.on_applied(now, ledger, limit);
     }
 
     /// Returns true if this host forwards new connections to another member.
     pub(super) fn forwards(&self, me: &Name) -> bool {
-        self.plan.directions.new.as_ref().is_some_and(|owner| owner != me)
+        self.plan.directions.new_connections_to.as_ref().is_some_and(|owner| owner != me)
     }
 
     /// Records how long packets kept arriving here after a move. `unrouted` is when this member learned that no route
     /// in EC2 points at it any more.
     fn measure_route_lag(&mut self, me: &Name, unrouted: Option<Time>) {
         let (Some(former), Some(unrouted), Some(entered)) =
-            (self.former_owners.get(me), unrouted, self.view.entered)
+            (self.former_owners.get(me), unrouted, self.view.last_packet_at)
         else {
             return;
         };
@@ -381,13 +389,13 @@ impl Relay {
 }
 
 /// Read access for the engine.
-impl Relay {
+impl RelayPlanner {
     pub(super) fn view(&self) -> &RelayView {
         &self.view
     }
 
     pub(super) fn is_starting(&self, now: Time) -> bool {
-        now.since(self.started) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
+        now.since(self.started_at) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
     }
 
     /// Returns the time until which `member`, a former owner, may serve its open connections. Returns `None` if that
@@ -401,7 +409,7 @@ impl Relay {
     }
 
     /// Returns true if this host's kernel may forward a packet to `member` when the packet matches no local socket.
-    pub(super) fn asks(&self, member: &Name) -> bool {
+    pub(super) fn is_holder(&self, member: &Name) -> bool {
         self.plan.directions.holders.contains(member)
     }
 
@@ -410,9 +418,9 @@ impl Relay {
     }
 
     /// With single routing, returns the member that `host` should forward new connections to.
-    pub(super) fn taker_for(&self, host: &Name) -> Option<&Name> {
+    pub(super) fn forward_target_for(&self, host: &Name) -> Option<&Name> {
         let serves_itself = self.stalled.get(host) == Some(&true);
-        self.taker.as_ref().filter(|taker| *taker != host && !serves_itself)
+        self.forward_target.as_ref().filter(|taker| *taker != host && !serves_itself)
     }
 
     pub(super) fn has_stalled(&self, host: &Name) -> bool {

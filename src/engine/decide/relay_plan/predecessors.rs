@@ -8,14 +8,14 @@ use crate::ledger::Ledger;
 use vipd_model::{Name, Time};
 
 #[derive(Debug, Default)]
-pub(super) struct Predecessors {
+pub(super) struct RelayPredecessors {
     /// Maps each host to its predecessors, and each predecessor to the last time that it served the host's clients.
     of_host: BTreeMap<Name, BTreeMap<Name, Time>>,
     /// The version of the assignment that `follow` last processed.
     version: Option<u64>,
 }
 
-impl Predecessors {
+impl RelayPredecessors {
     /// Records that `member` was serving clients of `host` at time `at`.
     pub(super) fn note(&mut self, host: &Name, member: &Name, at: Time) {
         if host != member {

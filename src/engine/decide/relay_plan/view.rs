@@ -17,31 +17,31 @@ pub struct RelayView {
     pub connections: Option<(Time, usize)>,
     /// How many connections the relay has reset since vipd started. No decision depends on it.
     pub reset_total: usize,
-    pub probed: BTreeMap<Name, Probed>,
+    pub tunnel_probes: BTreeMap<Name, TunnelProbeResult>,
     /// When a client's packet last entered at this host.
-    pub entered: Option<Time>,
+    pub last_packet_at: Option<Time>,
     /// Whether a client's packet has arrived at this host within the last few seconds.
     pub has_traffic: bool,
-    /// True if this host forwards new connections, but their handshakes do not complete. See [`HostState`].
+    /// True if this host forwards new connections, but their handshakes do not complete. See [`ProbedHostState`].
     pub is_stalled: bool,
 }
 
 /// The results of probing one member through the tunnel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Probed {
+pub struct TunnelProbeResult {
     /// When the newest probe was sent.
-    pub asked: Time,
+    pub sent_at: Time,
     /// When the latest response arrived. Until the member responds, this is the time of the first probe.
-    pub heard: Time,
+    pub heard_at: Time,
     /// The host state in the latest response.
-    pub state: Option<HostState>,
+    pub state: Option<ProbedHostState>,
     /// How many probes have been sent since the latest response.
     pub misses: u32,
 }
 
 /// The state of a member's host, as its kernel reports it in response to a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct HostState {
+pub struct ProbedHostState {
     pub has_address: bool,
     /// Client packets have arrived at the host within the last few seconds.
     pub has_traffic: bool,
@@ -56,7 +56,7 @@ pub struct RelayReport {
     /// Why the member cannot take part in the relay; `None` if it can.
     pub problem: Option<String>,
     /// How many connections the member still serves as a former owner.
-    pub open: u64,
+    pub open_connections: u64,
     /// The peers that do not answer the member's probes.
     pub unreached: BTreeSet<Name>,
     /// Whether the member has just counted its connections and found none.
@@ -71,51 +71,57 @@ impl RelayView {
 
     /// Returns true if some member has never answered a probe but has not timed out yet. It may still be starting.
     pub fn expects_first_answer(&self) -> bool {
-        self.probed.values().any(|probed| probed.state.is_none() && !probed.is_silent())
+        self.tunnel_probes.values().any(|probed| probed.state.is_none() && !probed.is_silent())
     }
 
     /// Returns true if no other member answered its latest probe, which suggests that this host is cut off. Always
     /// false if there is only one other member, because either side could then be at fault.
     pub(super) fn is_isolated(&self) -> bool {
-        self.probed.len() > 1 && self.probed.keys().all(|name| self.is_late(name))
+        self.tunnel_probes.len() > 1 && self.tunnel_probes.keys().all(|name| self.is_late(name))
     }
 
     /// Like `is_isolated`, but for more than one round of probes, which a slow network does not explain.
     pub(super) fn stays_isolated(&self) -> bool {
-        self.is_isolated() && self.probed.values().all(|probed| probed.misses > 1)
+        self.is_isolated() && self.tunnel_probes.values().all(|probed| probed.misses > 1)
     }
 
     /// Whether `name` has not answered the newest probe yet.
     fn is_late(&self, name: &Name) -> bool {
-        self.probed.get(name).is_some_and(|probed| probed.silence() >= PROBE_LATE)
+        self.tunnel_probes.get(name).is_some_and(|probed| probed.silence() >= PROBE_LATE)
     }
 
     /// Returns true if `name` has not answered the latest probe, although another member has. The comparison with
     /// another member is needed because on a slow network every response is late.
     pub(super) fn may_be_lost(&self, name: &Name) -> bool {
-        let Some(probed) = self.probed.get(name) else { return false };
-        self.is_late(name) && self.probed.values().any(|other| other.heard >= probed.heard + PROBE_LATE)
+        let Some(probed) = self.tunnel_probes.get(name) else { return false };
+        self.is_late(name)
+            && self.tunnel_probes.values().any(|other| other.heard_at >= probed.heard_at + PROBE_LATE)
     }
 
     /// The state of `name`'s host; `None` unless the host answers probes.
-    pub(in crate::decide) fn state_of(&self, name: &Name) -> Option<HostState> {
-        self.probed.get(name).filter(|probed| !probed.is_silent())?.state
+    pub(in crate::decide) fn state_of(&self, name: &Name) -> Option<ProbedHostState> {
+        self.tunnel_probes.get(name).filter(|probed| !probed.is_silent())?.state
     }
 }
 
-impl Probed {
+impl TunnelProbeResult {
     /// Records that a probe was sent at time `asked`, and returns the updated results. `before` holds the previous
     /// results. `answer` is the latest response that the kernel has received, with its arrival time.
-    pub fn after(before: Option<Self>, asked: Time, answer: Option<(Time, HostState)>) -> Self {
-        let before = before.unwrap_or(Self { asked, heard: asked, state: None, misses: 0 });
-        let (heard, state) = answer.map_or((before.heard, before.state), |(at, state)| (at, Some(state)));
+    pub fn after_probe(before: Option<Self>, asked: Time, answer: Option<(Time, ProbedHostState)>) -> Self {
+        let before = before.unwrap_or(Self { sent_at: asked, heard_at: asked, state: None, misses: 0 });
+        let (heard, state) = answer.map_or((before.heard_at, before.state), |(at, state)| (at, Some(state)));
         let is_missed = |probe: Time| state.is_none() || probe.since(heard) >= PROBE_LATE;
-        let earlier_misses = if is_missed(before.asked) { before.misses } else { 0 };
-        Self { asked, heard, state, misses: earlier_misses.saturating_add(is_missed(asked).into()) }
+        let earlier_misses = if is_missed(before.sent_at) { before.misses } else { 0 };
+        Self {
+            sent_at: asked,
+            heard_at: heard,
+            state,
+            misses: earlier_misses.saturating_add(is_missed(asked).into()),
+        }
     }
 
     pub(in crate::decide) fn silence(&self) -> Duration {
-        self.asked.since(self.heard)
+        self.sent_at.since(self.heard_at)
     }
 
     /// Returns true if the probes have timed out, which means that the member's host is gone or UDP is blocked. At
@@ -127,9 +133,9 @@ impl Probed {
     }
 }
 
-impl HostState {
+impl ProbedHostState {
     /// Merges the IPv4 and IPv6 responses. A flag is set if either response sets it.
-    pub fn or(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             has_address: self.has_address || other.has_address,
             has_traffic: self.has_traffic || other.has_traffic,
@@ -145,12 +151,13 @@ mod tests {
     #[test]
     fn silence_needs_three_missed_probes() {
         let at = |seconds: u64| Time::from_millis(seconds * 1000);
-        let answered = Probed::after(None, at(1), Some((at(1), HostState::default())));
+        let answered = TunnelProbeResult::after_probe(None, at(1), Some((at(1), ProbedHostState::default())));
         for (missed, is_silent) in
             [(&[2, 3][..], false), (&[2, 3, 4], true), (&[9, 10], false), (&[9, 10, 11], true)]
         {
-            let probed =
-                missed.iter().fold(answered, |before, asked| Probed::after(Some(before), at(*asked), None));
+            let probed = missed.iter().fold(answered, |before, asked| {
+                TunnelProbeResult::after_probe(Some(before), at(*asked), None)
+            });
             assert_eq!(probed.is_silent(), is_silent, "{missed:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! The relay's plan for zonal routing. Whenever possible, a connection is served by the host at which it arrives.
 //!
 //! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
-//!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
+//!   (`RelayDirections::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
 //! - Connections survive any route change, because every member that has the address may keep its connections without a
 //!   time limit. After a move has brought another member's clients to a host, the host starts *searching*: it offers
 //!   every packet that has no local socket to the other members. At all other times the host is *at rest*.
@@ -10,28 +10,30 @@
 
 use std::collections::BTreeSet;
 
-use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked};
-use crate::decide::choice::evidence::standing::{Standing, StandingRecord};
+use super::{RelayDirections, RelayInputs, RelayPlan, RelayPlanner, SocketAction, are_linked};
+use crate::decide::choice::evidence::standing::{MemberStanding, StandingRecord};
 use crate::decide::timing::DIRECTIONS_LAG;
-use crate::decide::{Peer, Role};
+use crate::decide::{PeerReport, RaftRole};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
 
-impl Relay {
-    pub(super) fn follow_zones(&mut self, s: &Situation<'_>) -> RelayPlan {
+impl RelayPlanner {
+    pub(super) fn follow_zones(&mut self, s: &RelayInputs<'_>) -> RelayPlan {
         let is_assigned = s.owner == Some(s.me) || s.ledger.assignment.has_member(s.me);
         self.unassigned_since = (!is_assigned).then(|| self.unassigned_since.unwrap_or(s.now));
         self.note_routes(s);
         let members = s.raft.members().map(|(_, member)| &member.name);
-        let holders: BTreeSet<Name> = members.filter(|name| self.may_hold(s, name)).cloned().collect();
+        let holders: BTreeSet<Name> =
+            members.filter(|name| self.may_hold_connections(s, name)).cloned().collect();
         self.note_predecessors(s);
         let (own, others) = self.for_each_host(s, |relay, host| relay.zonal_directions(s, host, &holders));
         let is_silent = |host: &Name| s.standings.get(host).is_some_and(|record| record.lost_since.is_some());
         // If a host's vipd is silent, its kernel gets directions from the leader. Without a leader it gets none.
-        let is_led = s.claim.is_some() || (s.raft.role != Role::Leader && s.raft.leader.is_some());
+        let is_led = s.claim.is_some() || (s.raft.role != RaftRole::Leader && s.raft.leader.is_some());
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
-        self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
+        self.substitutes =
+            followed.filter_map(|(host, of)| Some((host.clone(), of.new_connections_to.clone()?))).collect();
         // The owner keeps directing a host's kernel for `DIRECTIONS_LAG` after a switch to zonal routing, or after the
         // host's vipd starts responding again. This gives that vipd time to catch up before it directs the kernel
         // itself.
@@ -53,26 +55,36 @@ impl Relay {
         };
         // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
         // be cut off and have an outdated plan.
-        let is_informed = |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.reachable);
+        let is_informed =
+            |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.is_reachable);
         RelayPlan {
-            sockets: self.zonal_sockets(s, &own),
+            socket_action: self.zonal_socket_action(s, &own),
             directions: own,
             claim: s.claim,
-            directed,
-            released: released.into_iter().map(|(host, _)| host).filter(is_informed).collect(),
+            directed_hosts: directed,
+            released_hosts: released.into_iter().map(|(host, _)| host).filter(is_informed).collect(),
             outlasts_vipd: true,
         }
     }
 
-    fn zonal_directions(&self, s: &Situation<'_>, host: &Name, holders: &BTreeSet<Name>) -> Directions {
+    fn zonal_directions(
+        &self,
+        s: &RelayInputs<'_>,
+        host: &Name,
+        holders: &BTreeSet<Name>,
+    ) -> RelayDirections {
         let substitute = self.substitute(s, host, holders);
         let recent = || self.predecessors.recent(s.now, host);
-        Directions {
-            new: substitute.filter(|substitute| gives_way(s, host, substitute)).cloned(),
+        RelayDirections {
+            new_connections_to: substitute.filter(|substitute| gives_way(s, host, substitute)).cloned(),
             spare: if mutant::on(Mutant::Spare) { None } else { substitute.cloned() },
             holders: holders.clone(),
             // Ask the spare before bystanders, whose sockets in TIME-WAIT would swallow the packets of a reused port.
-            likely: recent().chain(self.predecessors.newest(host)).chain(substitute).cloned().collect(),
+            likely_holders: recent()
+                .chain(self.predecessors.newest(host))
+                .chain(substitute)
+                .cloned()
+                .collect(),
             // Turn the search on even if the predecessor is dead. No member has its connections any more, so the search
             // resets them at once. Without a search, the resets would be delayed.
             has_moved: recent().any(|member| !self.is_idle(s, member)),
@@ -81,7 +93,7 @@ impl Relay {
 
     /// Records which members have served each host's clients. Clients pass from one member to another in three cases: a
     /// table is reassigned, a host forwards to its substitute, or a new owner takes over the unassigned tables.
-    fn note_predecessors(&mut self, s: &Situation<'_>) {
+    fn note_predecessors(&mut self, s: &RelayInputs<'_>) {
         self.predecessors.follow(s.now, s.ledger);
         for (host, substitute) in &self.substitutes {
             self.predecessors.note(host, substitute, s.now);
@@ -94,11 +106,12 @@ impl Relay {
     }
 
     /// Returns true if we know that `member` has no open connections and receives no client traffic.
-    fn is_idle(&self, s: &Situation<'_>, member: &Name) -> bool {
+    fn is_idle(&self, s: &RelayInputs<'_>, member: &Name) -> bool {
         if member == s.me {
             return self.has_no_connections() && !self.view.has_traffic;
         }
-        let report = s.peers.get(member).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
+        let report =
+            s.peers.get(member).filter(|peer| peer.is_reachable).and_then(|peer| peer.relay.as_ref());
         report.is_some_and(|report| report.is_idle)
             && self.view.state_of(member).is_some_and(|state| !state.has_traffic)
     }
@@ -115,23 +128,23 @@ impl Relay {
     /// name comes next after `host`.
     fn substitute<'a>(
         &self,
-        s: &Situation<'_>,
+        s: &RelayInputs<'_>,
         host: &Name,
         holders: &'a BTreeSet<Name>,
     ) -> Option<&'a Name> {
         let assignment = &s.ledger.assignment;
         // As a last resort, accept a member whose vipd is silent, because its HAProxy is probably still running.
         let has_served = |name: &Name| {
-            s.peers.get(name).is_some_and(Peer::answers_clients) && !s.ledger.drained.contains(name)
+            s.peers.get(name).is_some_and(PeerReport::answers_clients) && !s.ledger.drained.contains(name)
         };
-        let is_able = |name: &&Name| s.standings.of(name).takes() || has_served(name);
+        let is_able = |name: &&Name| s.standings.of(name).is_assignable() || has_served(name);
         let is_linked =
             |name: &&Name| (*name == s.me || self.reaches(s.peers, name)) && are_linked(s, host, name);
         let inherits = |name: &Name| {
             let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
             resources.any(|(resource, _)| s.ledger.assignee_of(resource) == Some(name))
         };
-        // Among members with the same `Standing`, prefer the one that has taken over the routes of `host`, then any
+        // Among members with the same `MemberStanding`, prefer the one that has taken over the routes of `host`, then any
         // member with routes. A member without routes comes last, because it may have lost them through a failure that
         // we have not seen yet.
         let rank = |name: &&Name| {
@@ -145,13 +158,13 @@ impl Relay {
         holders.iter().filter(|name| *name != host).filter(is_able).filter(is_linked).min_by_key(rank)
     }
 
-    fn zonal_sockets(&self, s: &Situation<'_>, directions: &Directions) -> Sockets {
-        if self.has_haproxy_stayed_frozen(s.now) && directions.new.is_some() {
-            Sockets::Close
+    fn zonal_socket_action(&self, s: &RelayInputs<'_>, directions: &RelayDirections) -> SocketAction {
+        if self.has_haproxy_stayed_frozen(s.now) && directions.new_connections_to.is_some() {
+            SocketAction::Close
         } else if self.unassigned_since.is_some() || self.predecessors.is_recent(s.now, s.me) {
-            Sockets::Count
+            SocketAction::Count
         } else {
-            Sockets::Ignore
+            SocketAction::Ignore
         }
     }
 
@@ -165,7 +178,7 @@ impl Relay {
 
 /// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,
 /// any substitute is good enough.
-fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
+fn gives_way(s: &RelayInputs<'_>, host: &Name, substitute: &Name) -> bool {
     // While the cluster is paused, a host with routes keeps serving new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_member(host);
     if s.ledger.paused.is_some()
@@ -174,6 +187,6 @@ fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     {
         return false;
     }
-    s.standings.gives_way(host, substitute)
-        || (host == s.me && s.standings.of(host) == Standing::Out && !s.serves)
+    s.standings.should_yield(host, substitute)
+        || (host == s.me && s.standings.of(host) == MemberStanding::NotServing && !s.serves)
 }

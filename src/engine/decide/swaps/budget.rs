@@ -5,40 +5,40 @@ use std::collections::BTreeMap;
 
 use crate::decide::timing::BUDGET_REFILL_INTERVAL;
 use vipd_model::Time;
-use vipd_model::route::Verb;
+use vipd_model::route::SwapAction;
 
 /// The budget of each action, by its name.
 #[derive(Debug, Default)]
-pub(super) struct Budgets(BTreeMap<&'static str, Budget>);
+pub(super) struct Ec2CallBudgets(BTreeMap<&'static str, TokenBucket>);
 
-impl Budgets {
+impl Ec2CallBudgets {
     /// Takes one call from the budget of `verb`. False if none is left.
-    pub(super) fn take(&mut self, verb: Verb, now: Time) -> bool {
-        self.0.entry(verb.action()).or_insert_with(|| Budget::full(now)).take(now)
+    pub(super) fn take(&mut self, verb: SwapAction, now: Time) -> bool {
+        self.0.entry(verb.api_name()).or_insert_with(|| TokenBucket::full(now)).take(now)
     }
 }
 
 #[derive(Debug)]
-struct Budget {
+struct TokenBucket {
     tokens: u32,
-    refilled: Time,
+    refilled_at: Time,
 }
 
-impl Budget {
+impl TokenBucket {
     const BURST: u32 = 50;
 
     /// Creates a budget with all `BURST` tokens available.
     fn full(now: Time) -> Self {
-        Self { tokens: Self::BURST, refilled: now }
+        Self { tokens: Self::BURST, refilled_at: now }
     }
 
     fn take(&mut self, now: Time) -> bool {
-        while self.tokens < Self::BURST && now.since(self.refilled) >= BUDGET_REFILL_INTERVAL {
+        while self.tokens < Self::BURST && now.since(self.refilled_at) >= BUDGET_REFILL_INTERVAL {
             self.tokens += 1;
-            self.refilled = self.refilled + BUDGET_REFILL_INTERVAL;
+            self.refilled_at = self.refilled_at + BUDGET_REFILL_INTERVAL;
         }
         if self.tokens == Self::BURST {
-            self.refilled = now;
+            self.refilled_at = now;
         }
         let left = self.tokens > 0;
         self.tokens -= u32::from(left);

@@ -15,27 +15,27 @@ pub(super) mod rewrites;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::budget::Budgets;
-use self::record::{CONTENDED_FROM, EndedCall, Progress, RouteRecord};
+use self::budget::Ec2CallBudgets;
+use self::record::{CONTENTION_THRESHOLD, EndedSwapCall, RouteRecord, SwapProgress};
 use self::rewrites::RewriteBackoff;
 use super::timing::{READ_LAG, READ_WAIT};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Outcome, Swap};
-use vipd_model::{Observed, Resource, RouteKey, Time};
+use vipd_model::route::{CloudError, RouteSwap, SwapOutcome};
+use vipd_model::{ObservedRoute, RouteKey, RouteResource, Time};
 
 /// The routes for which the ledger has an intent but no outcome yet. The value is the intent's serial number.
-type Unsettled = BTreeMap<RouteKey, u64>;
+type UnsettledRoutes = BTreeMap<RouteKey, u64>;
 
 #[derive(Debug)]
-pub(crate) struct Swaps {
+pub(crate) struct RouteSwapTracker {
     records: BTreeMap<RouteKey, RouteRecord>,
-    intent: Option<Intent>,
-    claimed: Time,
+    intent: Option<SwapIntent>,
+    claimed_at: Time,
     /// When the latest intent was proposed. The claim counts as the first intent.
     proposed_at: Time,
     /// Swaps that are waiting to be sent. Their intent is already committed.
-    queue: Vec<Swap>,
-    budgets: Budgets,
+    queue: Vec<RouteSwap>,
+    budgets: Ec2CallBudgets,
     rewrites: RewriteBackoff,
     /// When EC2 last accepted a swap while more swaps were queued behind the rate limit.
     advanced_at: Option<Time>,
@@ -47,27 +47,27 @@ pub(crate) struct Swaps {
 /// An intent that has been proposed but not yet applied. An intent is the log entry that lists the routes about to be
 /// swapped.
 #[derive(Debug)]
-struct Intent {
+struct SwapIntent {
     serial: u64,
-    swaps: Vec<Swap>,
+    swaps: Vec<RouteSwap>,
 }
 
-impl Intent {
+impl SwapIntent {
     fn routes(&self) -> impl Iterator<Item = &RouteKey> {
         self.swaps.iter().map(|swap| &swap.route)
     }
 }
 
 /// Methods that change the state, ordered by the life cycle of a swap.
-impl Swaps {
+impl RouteSwapTracker {
     pub(super) fn new(now: Time, follows_recent_move: bool) -> Self {
         Self {
             records: BTreeMap::new(),
             intent: None,
-            claimed: now,
+            claimed_at: now,
             proposed_at: now,
             queue: Vec::new(),
-            budgets: Budgets::default(),
+            budgets: Ec2CallBudgets::default(),
             rewrites: RewriteBackoff::default(),
             advanced_at: None,
             follows_recent_move: follows_recent_move.then_some(now),
@@ -78,13 +78,13 @@ impl Swaps {
         self.records.entry(route.clone()).or_insert_with(RouteRecord::new)
     }
 
-    pub(super) fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<Swap>) {
+    pub(super) fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<RouteSwap>) {
         self.proposed_at = now;
         swaps.iter().for_each(|swap| self.record_mut(&swap.route).on_proposed(now));
         if mutant::on(Mutant::Intent) {
             return self.enqueue(swaps);
         }
-        self.intent = Some(Intent { serial, swaps });
+        self.intent = Some(SwapIntent { serial, swaps });
     }
 
     pub(super) fn on_proposal_failed(&mut self, serial: u64, routes: &[RouteKey]) {
@@ -100,21 +100,22 @@ impl Swaps {
     /// Queues the swaps of the pending intent once the ledger has applied it. The ledger must list every route of the
     /// intent. Comparing serial numbers is not enough: an abandoned intent with the same number but different routes
     /// may still be applied.
-    pub(super) fn follow_ledger(&mut self, unsettled: &Unsettled) {
-        let is_applied =
-            |intent: &mut Intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial));
+    pub(super) fn follow_ledger(&mut self, unsettled: &UnsettledRoutes) {
+        let is_applied = |intent: &mut SwapIntent| {
+            intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial))
+        };
         if let Some(intent) = self.intent.take_if(is_applied) {
             self.enqueue(intent.swaps);
         }
     }
 
     /// Queues `swaps`. The ledger must already have an intent for them.
-    pub(super) fn enqueue(&mut self, swaps: impl IntoIterator<Item = Swap>) {
+    pub(super) fn enqueue(&mut self, swaps: impl IntoIterator<Item = RouteSwap>) {
         self.queue.extend(swaps);
     }
 
     /// Drops any unsent swaps for `resources`.
-    pub(super) fn cancel(&mut self, resources: &BTreeSet<Resource>) {
+    pub(super) fn cancel(&mut self, resources: &BTreeSet<RouteResource>) {
         let is_cancelled = |route: &RouteKey| resources.contains(&route.resource());
         self.queue.retain(|swap| !is_cancelled(&swap.route));
         self.intent.take_if(|intent| intent.routes().any(is_cancelled));
@@ -123,47 +124,56 @@ impl Swaps {
     /// Drops all swaps that have not begun.
     pub(super) fn cancel_all(&mut self) {
         for swap in std::mem::take(&mut self.queue) {
-            self.record_mut(&swap.route).needs_swap();
+            self.record_mut(&swap.route).require_swap();
         }
         self.intent = None;
     }
 
     /// Takes as many swaps from the queue as EC2's budgets allow. They count as in flight from now on.
-    pub(super) fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
+    pub(super) fn send(&mut self, now: Time, unsettled: &UnsettledRoutes) -> Vec<RouteSwap> {
         // Drop queued swaps that no longer have an intent in the ledger. That happens if a delayed log entry records an
         // outcome for the route. The next read shows whether the swap is still needed.
         self.queue.retain(|swap| unsettled.contains_key(&swap.route) || mutant::on(Mutant::StillIntended));
-        let sent: Vec<Swap> = self.queue.extract_if(.., |swap| self.budgets.take(swap.verb, now)).collect();
+        let sent: Vec<RouteSwap> =
+            self.queue.extract_if(.., |swap| self.budgets.take(swap.action, now)).collect();
         for swap in &sent {
-            self.rewrites.wrote(swap, now);
+            self.rewrites.on_sent(swap, now);
             self.record_mut(&swap.route).on_sent();
         }
         sent
     }
 
-    pub(super) fn on_ended(&mut self, now: Time, route: &RouteKey, call: EndedCall, outcome: &Outcome) {
+    pub(super) fn on_ended(
+        &mut self,
+        now: Time,
+        route: &RouteKey,
+        call: EndedSwapCall,
+        outcome: &SwapOutcome,
+    ) {
         match outcome {
-            Outcome::Done { .. } if call.is_for_assignee && !self.queue.is_empty() => {
+            SwapOutcome::Done { .. } if call.is_for_assignee && !self.queue.is_empty() => {
                 self.advanced_at = Some(now)
             }
-            Outcome::Refused(error) if error.is_wrong_verb() => self.rewrites.refused_as_outdated(route),
-            Outcome::Refused(CloudError::Throttled { .. }) => self.rewrites.throttled(route),
+            SwapOutcome::Refused(error) if error.is_wrong_action() => {
+                self.rewrites.on_refused_as_outdated(route)
+            }
+            SwapOutcome::Refused(CloudError::Throttled { .. }) => self.rewrites.on_throttled(route),
             _ => {}
         }
         self.record_mut(route).on_ended(now, call, outcome);
     }
 
     /// Schedules a swap for each misplaced Elastic IP for which `is_lost(route, last seen target)` is true.
-    pub(super) fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &Observed) -> bool) {
+    pub(super) fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &ObservedRoute) -> bool) {
         for (route, record) in &mut self.records {
             if record.misplaced_at().is_some_and(|shown| is_lost(route, shown)) {
-                record.needs_swap();
+                record.require_swap();
             }
         }
     }
 
     /// Marks every route that is not in `open` as needing no swap. Called after a read.
-    pub(super) fn keep_open(&mut self, open: &BTreeSet<&RouteKey>) {
+    pub(super) fn close_all_except(&mut self, open: &BTreeSet<&RouteKey>) {
         self.records
             .iter_mut()
             .filter(|(route, _)| !open.contains(route))
@@ -172,7 +182,7 @@ impl Swaps {
 
     /// Returns the routes whose outcomes should now be recorded in the ledger. A route qualifies once all its calls
     /// have finished with a known outcome.
-    pub(super) fn settled(&mut self, unsettled: &Unsettled) -> Vec<RouteKey> {
+    pub(super) fn settled(&mut self, unsettled: &UnsettledRoutes) -> Vec<RouteKey> {
         let mut settled = Vec::new();
         for (route, record) in self.records.iter_mut().filter(|(_, record)| record.is_settled()) {
             if unsettled.contains_key(route) {
@@ -185,13 +195,13 @@ impl Swaps {
     }
 
     /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
-    pub(super) fn on_calm(&mut self) {
-        self.records.values_mut().for_each(RouteRecord::on_calm);
+    pub(super) fn on_unknown_calls_expired(&mut self) {
+        self.records.values_mut().for_each(RouteRecord::on_unknown_calls_expired);
     }
 }
 
 /// Queries.
-impl Swaps {
+impl RouteSwapTracker {
     pub(super) fn record(&self, route: &RouteKey) -> &RouteRecord {
         static UNTOUCHED: RouteRecord = RouteRecord::new();
         self.records.get(route).unwrap_or(&UNTOUCHED)
@@ -226,7 +236,7 @@ impl Swaps {
     }
 
     /// Whether `resource` has to move, and EC2 has not begun to move any of its routes.
-    pub(super) fn is_waiting_for_ec2(&self, resource: &Resource) -> bool {
+    pub(super) fn is_waiting_for_ec2(&self, resource: &RouteResource) -> bool {
         let mut records = self.unconfirmed().filter(|(route, _)| route.resource() == *resource).peekable();
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
@@ -241,22 +251,22 @@ impl Swaps {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
             // An Elastic IP never waits for routes, whose intents may follow each other for a long time.
             let proposed = if route.is_elastic() {
-                record.proposed_at().unwrap_or(self.claimed)
+                record.proposed_at().unwrap_or(self.claimed_at)
             } else {
                 self.proposed_at
             };
-            let since = record.ended().unwrap_or_default().max(proposed);
+            let since = record.ended_at().unwrap_or_default().max(proposed);
             // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
             // the swap would displace another Elastic IP.
             let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
             let may_be_lost = record.needs_repeat(now) && is_unreadable(route);
-            has_waited && (record.progress() == Some(Progress::NotAccepted) || may_be_lost)
+            has_waited && (record.progress() == Some(SwapProgress::NotAccepted) || may_be_lost)
         };
         self.unconfirmed().filter(is_overdue).map(|(route, _)| route)
     }
 
     /// Whether an intent for `swap` may be proposed now.
-    pub(super) fn may_propose(&self, swap: &Swap, now: Time) -> bool {
+    pub(super) fn may_propose(&self, swap: &RouteSwap, now: Time) -> bool {
         self.rewrites.allows(swap, now) && (!self.is_busy() || self.may_overtake(&swap.route))
     }
 
@@ -275,9 +285,9 @@ impl Swaps {
     /// swap. Otherwise the former assignee could remove its address while the route still points at it.
     pub(super) fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
         let record = self.record(route);
-        let last_move = self.follows_recent_move.max(record.written_for_previous());
+        let last_move = self.follows_recent_move.max(record.stale_write_at());
         last_move.is_some_and(|at| now.since(at) < READ_LAG)
-            && record.progress() == Some(Progress::NotAccepted)
+            && record.progress() == Some(SwapProgress::NotAccepted)
             && !mutant::on(Mutant::DistrustOldRead)
     }
 
@@ -285,7 +295,7 @@ impl Swaps {
     pub(super) fn contended(&self, now: Time) -> BTreeMap<RouteKey, usize> {
         let counts = self.records.iter().map(|(route, record)| (route, record.recent_changes(now)));
         counts
-            .filter(|(_, times)| *times >= CONTENDED_FROM)
+            .filter(|(_, times)| *times >= CONTENTION_THRESHOLD)
             .map(|(route, times)| (route.clone(), times))
             .collect()
     }

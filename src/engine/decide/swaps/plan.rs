@@ -1,20 +1,20 @@
 //! Compares the desired routes with the observed ones, and chooses the EC2 call that corrects each wrong route.
 
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{Destination, ObservedRoutes, Swap, Verb};
-use vipd_model::{AllocationId, Observed, RouteKey, RouteTableId, Vip};
+use vipd_model::route::{ObservedRoutes, RouteDestination, RouteSwap, SwapAction};
+use vipd_model::{AllocationId, ObservedRoute, RouteKey, RouteTableId, Vip};
 
 /// The action for one route.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Fix {
+pub(crate) enum RouteFix {
     /// The route is right.
     None,
     /// The route is wrong, and this EC2 call corrects it.
-    Swap(Swap),
+    Swap(RouteSwap),
     /// Only an operator can correct the route. For a route table, the entry is missing and vipd may not create it. For
     /// an Elastic IP, the allocation does not exist, or associating it would displace an Elastic IP that vipd does not
     /// manage.
-    Missing,
+    NeedsOperator,
     /// The route's current target or its desired target is unknown.
     Undecided,
 }
@@ -26,14 +26,16 @@ pub(crate) fn plan(
     vips: &[Vip],
     elastic_ips: &[AllocationId],
     create: bool,
-    destination: impl Fn(&RouteKey) -> Option<Destination>,
-) -> Vec<(RouteKey, Fix)> {
+    destination: impl Fn(&RouteKey) -> Option<RouteDestination>,
+) -> Vec<(RouteKey, RouteFix)> {
     let fix = |route: &RouteKey| match destination(route) {
-        None => Fix::Undecided,
-        Some(_) if observed.error_of(route).is_some() => Fix::Undecided,
-        Some(destination) if observed.leads_to(route, &destination) => Fix::None,
-        Some(_) if !create && is_missing(observed, route) => Fix::Missing,
-        Some(destination) => swap(Some(observed), route, destination, create).map_or(Fix::Missing, Fix::Swap),
+        None => RouteFix::Undecided,
+        Some(_) if observed.error_of(route).is_some() => RouteFix::Undecided,
+        Some(destination) if observed.leads_to(route, &destination) => RouteFix::None,
+        Some(_) if !create && is_missing(observed, route) => RouteFix::NeedsOperator,
+        Some(destination) => {
+            swap(Some(observed), route, destination, create).map_or(RouteFix::NeedsOperator, RouteFix::Swap)
+        }
     };
     let with_fix = |route| {
         let fix = fix(&route);
@@ -58,33 +60,33 @@ pub(crate) fn routes<'a>(
 pub(crate) fn swap(
     observed: Option<&ObservedRoutes>,
     route: &RouteKey,
-    destination: Destination,
+    destination: RouteDestination,
     create: bool,
-) -> Option<Swap> {
+) -> Option<RouteSwap> {
     let verb = match destination.private_ip {
         Some(private_ip) => {
             let is_possible = is_free(observed?, &destination)
                 && observed?.elastic_ips.keys().any(|id| id.as_str() == route.id());
-            is_possible.then_some(Verb::Associate(private_ip))?
+            is_possible.then_some(SwapAction::Associate(private_ip))?
         }
-        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => Verb::Create,
-        None => Verb::Replace,
+        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => SwapAction::Create,
+        None => SwapAction::Replace,
     };
-    Some(Swap { route: route.clone(), eni: destination.eni, verb })
+    Some(RouteSwap { route: route.clone(), eni: destination.eni, action: verb })
 }
 
 /// Returns true if `destination` has no unmanaged Elastic IP. If it had one, a new association would displace it.
-pub(crate) fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
+pub(crate) fn is_free(observed: &ObservedRoutes, destination: &RouteDestination) -> bool {
     observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
 }
 
 /// Returns true if `route` is missing from its route table.
 pub(crate) fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
-    !route.is_elastic() && observed.routes.get(route) == Some(&Observed::Missing)
+    !route.is_elastic() && observed.routes.get(route) == Some(&ObservedRoute::Missing)
 }
 
 /// Returns true if every route in `fixes` is correct and every configured table exists. Returns false if `fixes` is
 /// empty, which happens if no table was found.
-pub(crate) fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
-    observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
+pub(crate) fn in_sync(fixes: &[(RouteKey, RouteFix)], observed: &ObservedRoutes) -> bool {
+    observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == RouteFix::None)
 }

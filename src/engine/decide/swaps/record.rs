@@ -16,12 +16,12 @@
 use std::collections::VecDeque;
 
 use crate::decide::timing::{CONTENTION_WINDOW, READ_LAG};
-use vipd_model::route::{CloudError, Outcome};
-use vipd_model::{EniId, Observed, Time};
+use vipd_model::route::{CloudError, SwapOutcome};
+use vipd_model::{EniId, ObservedRoute, Time};
 
 /// A route counts as contended once something else has changed it this many times within [`CONTENTION_WINDOW`]. That
 /// number of changes is unlikely to be accidental (FAULTS 43).
-pub(crate) const CONTENDED_FROM: usize = 5;
+pub(crate) const CONTENTION_THRESHOLD: usize = 5;
 
 /// The maximum number of timestamps kept in `RouteRecord::changed`.
 const CHANGES_KEPT: usize = 16;
@@ -30,27 +30,27 @@ const CHANGES_KEPT: usize = 16;
 pub(crate) struct RouteRecord {
     /// When the last intent for this route was proposed.
     proposed_at: Option<Time>,
-    call: Call,
+    call: SwapCallState,
     /// The change that no read has confirmed yet.
-    unconfirmed: Option<Unconfirmed>,
-    /// The start times of the first and the latest contradicting read. Valid only in `Progress::Contradicted`.
+    unconfirmed: Option<UnconfirmedSwap>,
+    /// The start times of the first and the latest contradicting read. Valid only in `SwapProgress::Contradicted`.
     contradicting_reads: Option<(Time, Time)>,
     /// Where the last read showed an Elastic IP that somebody else has moved. Cleared once a swap is pending.
-    misplaced_at: Option<Observed>,
-    outcomes: Outcomes,
-    reads: Reads,
+    misplaced_at: Option<ObservedRoute>,
+    outcome_state: CallOutcomeState,
+    read_state: RouteReadState,
     /// The latest call that EC2 accepted or whose outcome is unknown.
-    written: Option<Written>,
+    last_write: Option<RouteWrite>,
     /// When a call last pointed the route at one of its previous assignees.
-    written_for_previous: Option<Time>,
+    stale_write_at: Option<Time>,
     /// Whether EC2 has throttled the last call.
     is_throttled: bool,
     /// The times at which something other than this owner changed the route.
-    changed: VecDeque<Time>,
+    external_changes: VecDeque<Time>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Call {
+enum SwapCallState {
     None,
     InFlight,
     /// The last call finished, or the route was reassigned, at this time. Reads that began earlier are outdated for
@@ -59,8 +59,8 @@ enum Call {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Unconfirmed {
-    progress: Progress,
+struct UnconfirmedSwap {
+    progress: SwapProgress,
     /// Set when the route is reassigned, and cleared when its next intent is proposed. An urgent route does not wait
     /// for other swaps to finish.
     is_urgent: bool,
@@ -68,7 +68,7 @@ struct Unconfirmed {
 
 /// The progress of a route change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Progress {
+pub(crate) enum SwapProgress {
     /// EC2 has not accepted a swap of the route yet. The swap is retried even if no read succeeds in the meantime.
     NotAccepted,
     /// EC2 has accepted a swap, and the route has not been read back yet.
@@ -79,9 +79,9 @@ pub(crate) enum Progress {
 
 /// Whether the outcomes of the route's calls are ready to be recorded in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Outcomes {
+enum CallOutcomeState {
     /// There is nothing to record: a call is in flight, or the ledger has every outcome.
-    Open,
+    NothingToRecord,
     /// Every call has finished with a known outcome.
     Known,
     /// A call got no response and may still take effect. The outcome stays unknown even if a later call gets a
@@ -91,7 +91,7 @@ enum Outcomes {
 
 /// What reads have shown since the route was assigned to its current assignee.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Reads {
+enum RouteReadState {
     NeverRight,
     Right,
     /// An earlier read showed the correct target, but the latest read shows a wrong one.
@@ -99,22 +99,22 @@ enum Reads {
 }
 
 #[derive(Debug)]
-struct Written {
+struct RouteWrite {
     at: Time,
     eni: EniId,
     was_accepted: bool,
     /// The route's target in the last read before the call. Cleared once a read confirms the change.
-    before: Option<Observed>,
+    previous_target: Option<ObservedRoute>,
 }
 
 /// The details of a finished call. Its outcome is passed separately.
-pub(crate) struct EndedCall {
+pub(crate) struct EndedSwapCall {
     pub eni: EniId,
     /// True if `eni` is the interface of the route's current assignee. The route may have been reassigned during the
     /// call.
     pub is_for_assignee: bool,
     /// The route's target according to the latest read.
-    pub shown: Option<Observed>,
+    pub observed_target: Option<ObservedRoute>,
 }
 
 /// Methods that update the record.
@@ -122,24 +122,25 @@ impl RouteRecord {
     pub(crate) const fn new() -> Self {
         Self {
             proposed_at: None,
-            call: Call::None,
+            call: SwapCallState::None,
             unconfirmed: None,
             contradicting_reads: None,
             misplaced_at: None,
-            outcomes: Outcomes::Open,
-            reads: Reads::NeverRight,
-            written: None,
-            written_for_previous: None,
+            outcome_state: CallOutcomeState::NothingToRecord,
+            read_state: RouteReadState::NeverRight,
+            last_write: None,
+            stale_write_at: None,
             is_throttled: false,
-            changed: VecDeque::new(),
+            external_changes: VecDeque::new(),
         }
     }
 
     /// Marks the route as needing a swap. Any existing progress is kept, because a swap that EC2 has already accepted
     /// may still show up in a read.
-    pub(crate) fn needs_swap(&mut self) {
+    pub(crate) fn require_swap(&mut self) {
         self.misplaced_at = None;
-        self.unconfirmed.get_or_insert(Unconfirmed { progress: Progress::NotAccepted, is_urgent: false });
+        self.unconfirmed
+            .get_or_insert(UnconfirmedSwap { progress: SwapProgress::NotAccepted, is_urgent: false });
     }
 
     pub(crate) fn set_urgent(&mut self, is_urgent: bool) {
@@ -151,29 +152,28 @@ impl RouteRecord {
     /// Called when the route is assigned to a new assignee, whose interface is `to`. The route normally needs a new swap.
     /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
     pub(crate) fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
-        (self.reads, self.misplaced_at) = (Reads::NeverRight, None);
-        if self.call != Call::InFlight {
-            self.call = Call::Ended(now);
+        (self.read_state, self.misplaced_at) = (RouteReadState::NeverRight, None);
+        if self.call != SwapCallState::InFlight {
+            self.call = SwapCallState::Ended(now);
         }
         if to.is_some_and(|eni| self.has_just_pointed_at(eni, now)) {
-            self.unconfirmed = Some(Unconfirmed { progress: Progress::Accepted, is_urgent: false });
-            self.written_for_previous = None;
+            self.unconfirmed = Some(UnconfirmedSwap { progress: SwapProgress::Accepted, is_urgent: false });
+            self.stale_write_at = None;
         } else {
             self.unconfirmed =
-                Some(Unconfirmed { progress: Progress::NotAccepted, is_urgent: self.is_urgent() });
-            self.written_for_previous =
-                self.written.as_ref().map(|written| written.at).or(self.written_for_previous);
+                Some(UnconfirmedSwap { progress: SwapProgress::NotAccepted, is_urgent: self.is_urgent() });
+            self.stale_write_at = self.last_write.as_ref().map(|written| written.at).or(self.stale_write_at);
         }
     }
 
     /// Marks the route as needing a swap whatever the reads show, because a previous owner may have changed it as late
     /// as `changed`. Returns false, and does nothing, if EC2 has accepted a swap of this owner since.
     pub(crate) fn reopen(&mut self, changed: Time) -> bool {
-        if self.written.as_ref().is_some_and(|written| written.was_accepted) {
+        if self.last_write.as_ref().is_some_and(|written| written.was_accepted) {
             return false;
         }
-        self.written_for_previous = self.written_for_previous.max(Some(changed));
-        self.needs_swap();
+        self.stale_write_at = self.stale_write_at.max(Some(changed));
+        self.require_swap();
         self.set_urgent(true);
         true
     }
@@ -184,51 +184,56 @@ impl RouteRecord {
     }
 
     pub(super) fn on_sent(&mut self) {
-        self.call = Call::InFlight;
+        self.call = SwapCallState::InFlight;
         self.on_recorded();
     }
 
-    pub(super) fn on_ended(&mut self, now: Time, call: EndedCall, outcome: &Outcome) {
+    pub(super) fn on_ended(&mut self, now: Time, call: EndedSwapCall, outcome: &SwapOutcome) {
         let (was_accepted, is_unknown) =
-            (matches!(outcome, Outcome::Done { .. }), matches!(outcome, Outcome::Unknown(_)));
-        self.call = Call::Ended(now);
-        self.is_throttled = matches!(outcome, Outcome::Refused(CloudError::Throttled { .. }));
+            (matches!(outcome, SwapOutcome::Done { .. }), matches!(outcome, SwapOutcome::Unknown(_)));
+        self.call = SwapCallState::Ended(now);
+        self.is_throttled = matches!(outcome, SwapOutcome::Refused(CloudError::Throttled { .. }));
         if is_unknown {
-            self.outcomes = Outcomes::Unknown;
+            self.outcome_state = CallOutcomeState::Unknown;
         } else {
             self.settle();
         }
         if was_accepted || is_unknown {
-            self.written = Some(Written { at: now, eni: call.eni, was_accepted, before: call.shown });
+            self.last_write = Some(RouteWrite {
+                at: now,
+                eni: call.eni,
+                was_accepted,
+                previous_target: call.observed_target,
+            });
         }
         if !call.is_for_assignee {
-            self.written_for_previous = Some(now);
+            self.stale_write_at = Some(now);
         }
-        self.needs_swap();
-        // `Progress::Contradicted` is left unchanged, even if EC2 accepts another swap. Only a read clears that state.
+        self.require_swap();
+        // `SwapProgress::Contradicted` is left unchanged, even if EC2 accepts another swap. Only a read clears that state.
         if was_accepted && call.is_for_assignee {
-            self.advance(Progress::NotAccepted, Progress::Accepted);
+            self.advance(SwapProgress::NotAccepted, SwapProgress::Accepted);
         }
     }
 
     /// Marks the outcomes of the route's calls as ready to be recorded in the ledger. An unknown outcome stays unknown.
     pub(crate) fn settle(&mut self) {
-        if self.outcomes == Outcomes::Open {
-            self.outcomes = Outcomes::Known;
+        if self.outcome_state == CallOutcomeState::NothingToRecord {
+            self.outcome_state = CallOutcomeState::Known;
         }
     }
 
     /// Clears a known outcome. Called when the ledger has recorded the outcome, or when a new call begins.
     pub(super) fn on_recorded(&mut self) {
-        if self.outcomes == Outcomes::Known {
-            self.outcomes = Outcomes::Open;
+        if self.outcome_state == CallOutcomeState::Known {
+            self.outcome_state = CallOutcomeState::NothingToRecord;
         }
     }
 
     /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
-    pub(super) fn on_calm(&mut self) {
-        if self.outcomes == Outcomes::Unknown {
-            self.outcomes = Outcomes::Open;
+    pub(super) fn on_unknown_calls_expired(&mut self) {
+        if self.outcome_state == CallOutcomeState::Unknown {
+            self.outcome_state = CallOutcomeState::NothingToRecord;
         }
     }
 
@@ -238,9 +243,9 @@ impl RouteRecord {
     }
 
     pub(crate) fn on_read_right(&mut self) {
-        (self.reads, self.misplaced_at) = (Reads::Right, None);
-        if let Some(written) = &mut self.written {
-            written.before = None;
+        (self.read_state, self.misplaced_at) = (RouteReadState::Right, None);
+        if let Some(written) = &mut self.last_write {
+            written.previous_target = None;
         }
     }
 
@@ -248,30 +253,30 @@ impl RouteRecord {
     pub(crate) fn on_read_wrong(&mut self, asked: Time) {
         let first = self.contradiction().map_or(asked, |(first, _)| first);
         self.contradicting_reads = Some((first, asked));
-        self.advance(Progress::Accepted, Progress::Contradicted);
+        self.advance(SwapProgress::Accepted, SwapProgress::Contradicted);
     }
 
     /// Called when a read shows an Elastic IP at the wrong target, `shown`.
-    pub(crate) fn on_misplaced(&mut self, shown: Option<Observed>) {
+    pub(crate) fn on_misplaced(&mut self, shown: Option<ObservedRoute>) {
         self.misplaced_at = if self.unconfirmed.is_none() { shown } else { None };
     }
 
     /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
-    /// else has changed the route. Returns true if the number of recent changes has just reached `CONTENDED_FROM`.
+    /// else has changed the route. Returns true if the number of recent changes has just reached `CONTENTION_THRESHOLD`.
     pub(crate) fn count_change(&mut self, now: Time) -> bool {
-        if self.reads != Reads::Right {
+        if self.read_state != RouteReadState::Right {
             return false;
         }
-        self.reads = Reads::Changed;
+        self.read_state = RouteReadState::Changed;
         let before = self.recent_changes(now);
-        self.changed.push_back(now);
-        if self.changed.len() > CHANGES_KEPT {
-            self.changed.pop_front();
+        self.external_changes.push_back(now);
+        if self.external_changes.len() > CHANGES_KEPT {
+            self.external_changes.pop_front();
         }
-        before < CONTENDED_FROM && self.recent_changes(now) >= CONTENDED_FROM
+        before < CONTENTION_THRESHOLD && self.recent_changes(now) >= CONTENTION_THRESHOLD
     }
 
-    fn advance(&mut self, from: Progress, to: Progress) {
+    fn advance(&mut self, from: SwapProgress, to: SwapProgress) {
         if let Some(unconfirmed) =
             self.unconfirmed.as_mut().filter(|unconfirmed| unconfirmed.progress == from)
         {
@@ -283,12 +288,12 @@ impl RouteRecord {
 /// Queries.
 impl RouteRecord {
     /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
-    pub(crate) fn progress(&self) -> Option<Progress> {
+    pub(crate) fn progress(&self) -> Option<SwapProgress> {
         self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
     }
 
     fn contradiction(&self) -> Option<(Time, Time)> {
-        if self.progress() == Some(Progress::Contradicted) { self.contradicting_reads } else { None }
+        if self.progress() == Some(SwapProgress::Contradicted) { self.contradicting_reads } else { None }
     }
 
     /// Returns true if reads contradict an accepted swap, but all of them may have lagged.
@@ -299,7 +304,7 @@ impl RouteRecord {
     /// Returns true if a contradicted swap should be repeated. That is the case if the last call got no response. It
     /// is also the case if EC2 accepted the last call before the last read, and at least `READ_LAG` ago.
     pub(super) fn needs_repeat(&self, now: Time) -> bool {
-        let Some(((_, read), written)) = self.contradiction().zip(self.written.as_ref()) else {
+        let Some(((_, read), written)) = self.contradiction().zip(self.last_write.as_ref()) else {
             return false;
         };
         !written.was_accepted || (written.at <= read && now.since(written.at) >= READ_LAG)
@@ -310,7 +315,7 @@ impl RouteRecord {
     }
 
     pub(crate) fn is_in_flight(&self) -> bool {
-        self.call == Call::InFlight
+        self.call == SwapCallState::InFlight
     }
 
     pub(crate) fn is_throttled(&self) -> bool {
@@ -319,7 +324,7 @@ impl RouteRecord {
 
     /// Returns true if a read has shown the route pointing at its current assignee. Any later swap counts as a repair.
     pub(crate) fn was_right(&self) -> bool {
-        self.reads != Reads::NeverRight
+        self.read_state != RouteReadState::NeverRight
     }
 
     /// Whether a swap is in flight, or was accepted by EC2 and still awaits a confirming read.
@@ -329,34 +334,34 @@ impl RouteRecord {
 
     /// Whether EC2 has accepted a swap that still awaits a confirming read.
     pub(crate) fn is_accepted(&self) -> bool {
-        self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
+        self.progress().is_some_and(|progress| progress != SwapProgress::NotAccepted)
     }
 
     /// Returns true if a read that began at `asked` is outdated for this route, because a swap finished after that time
     /// or is still in flight.
     pub(crate) fn outdates_read(&self, asked: Time) -> bool {
-        self.is_in_flight() || self.ended().is_some_and(|ended| asked < ended)
+        self.is_in_flight() || self.ended_at().is_some_and(|ended| asked < ended)
     }
 
     /// Returns true if the latest swap pointed the route at `eni`, and EC2 accepted it so recently that reads may not
     /// show it yet.
     pub(crate) fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
-        let is_same = |written: &Written| {
+        let is_same = |written: &RouteWrite| {
             written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
         };
-        !self.is_in_flight() && self.written.as_ref().is_some_and(is_same)
+        !self.is_in_flight() && self.last_write.as_ref().is_some_and(is_same)
     }
 
     /// Returns true if `shown` is the target that the route had before the last call.
-    pub(crate) fn was_before(&self, shown: Option<&Observed>) -> bool {
-        self.written.as_ref().is_some_and(|written| written.before.as_ref() == shown)
+    pub(crate) fn is_previous_target(&self, shown: Option<&ObservedRoute>) -> bool {
+        self.last_write.as_ref().is_some_and(|written| written.previous_target.as_ref() == shown)
     }
 
     /// When the last call finished, or the route was reassigned.
-    pub(crate) fn ended(&self) -> Option<Time> {
+    pub(crate) fn ended_at(&self) -> Option<Time> {
         match self.call {
-            Call::Ended(at) => Some(at),
-            Call::None | Call::InFlight => None,
+            SwapCallState::Ended(at) => Some(at),
+            SwapCallState::None | SwapCallState::InFlight => None,
         }
     }
 
@@ -364,26 +369,31 @@ impl RouteRecord {
         self.proposed_at
     }
 
-    pub(super) fn misplaced_at(&self) -> Option<&Observed> {
+    pub(super) fn misplaced_at(&self) -> Option<&ObservedRoute> {
         self.misplaced_at.as_ref()
     }
 
     /// When this owner may last have changed the route. Failed repeats of a contradicted swap do not count, because
     /// they recur so often that no read would ever be late enough.
     pub(crate) fn last_change(&self) -> Option<Time> {
-        let Some((_, read)) = self.contradiction() else { return self.ended() };
-        Some(self.written.as_ref().filter(|written| written.was_accepted).map_or(read, |written| written.at))
+        let Some((_, read)) = self.contradiction() else { return self.ended_at() };
+        Some(
+            self.last_write
+                .as_ref()
+                .filter(|written| written.was_accepted)
+                .map_or(read, |written| written.at),
+        )
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.outcomes == Outcomes::Known
+        self.outcome_state == CallOutcomeState::Known
     }
 
-    pub(super) fn written_for_previous(&self) -> Option<Time> {
-        self.written_for_previous
+    pub(super) fn stale_write_at(&self) -> Option<Time> {
+        self.stale_write_at
     }
 
     pub(super) fn recent_changes(&self, now: Time) -> usize {
-        self.changed.iter().filter(|at| now.since(**at) < CONTENTION_WINDOW).count()
+        self.external_changes.iter().filter(|at| now.since(**at) < CONTENTION_WINDOW).count()
     }
 }

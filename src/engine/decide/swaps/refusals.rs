@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::decide::timing::TARGET_RETRY;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::CloudError;
-use vipd_model::{Name, Resource, Time};
+use vipd_model::{Name, RouteResource, Time};
 
 /// A target is avoided after this many consecutive refusals. One refusal is not enough, because it may be a spurious
 /// EC2 error.
@@ -14,15 +14,21 @@ const REFUSALS_IN_A_ROW: u32 = 2;
 
 /// The number of consecutive refusals and the time of the last one, for each resource and target.
 #[derive(Debug, Default)]
-pub(crate) struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
+pub(crate) struct RefusedSwapTargets(BTreeMap<(RouteResource, Name), (u32, Time)>);
 
-impl RefusedTargets {
+impl RefusedSwapTargets {
     /// Counts a failed swap against `target` if the target may have caused it. Permission errors for a route table are
     /// not counted, because they never depend on the target.
-    pub(crate) fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
+    pub(crate) fn on_refused(
+        &mut self,
+        now: Time,
+        resource: RouteResource,
+        target: Name,
+        error: &CloudError,
+    ) {
         let may_be_the_target = match error {
-            CloudError::Unauthorized { .. } => matches!(resource, Resource::ElasticIp(_)),
-            CloudError::NotFound { .. } | CloudError::Other { .. } => !error.is_wrong_verb(),
+            CloudError::Unauthorized { .. } => matches!(resource, RouteResource::ElasticIp(_)),
+            CloudError::NotFound { .. } | CloudError::Other { .. } => !error.is_wrong_action(),
             _ => false,
         };
         if may_be_the_target {
@@ -32,7 +38,7 @@ impl RefusedTargets {
     }
 
     /// Forgets the refusals. Called when `resource` points at `target`, or when EC2 has accepted a swap to `target`.
-    pub(crate) fn clear(&mut self, resource: Resource, target: Name) {
+    pub(crate) fn clear(&mut self, resource: RouteResource, target: Name) {
         self.0.remove(&(resource, target));
     }
 
@@ -40,7 +46,7 @@ impl RefusedTargets {
         self.0.is_empty()
     }
 
-    pub(crate) fn of(&self, now: Time, resource: &Resource) -> BTreeSet<Name> {
+    pub(crate) fn of(&self, now: Time, resource: &RouteResource) -> BTreeSet<Name> {
         let counts = |(count, last): &(u32, Time)| {
             *count >= REFUSALS_IN_A_ROW && now.since(*last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)
         };

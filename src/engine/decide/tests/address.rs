@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Kind};
+use crate::ledger::{LedgerCommand, MoveKind};
 use vipd_model::*;
 
 fn is_add(effect: &Effect) -> bool {
@@ -33,7 +33,7 @@ fn switched_over() -> World {
     w.hand_over("a", "b", 2);
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    assert_eq!(w.claim().kind, Kind::Switchover);
+    assert_eq!(w.claim().kind, MoveKind::Switchover);
     w
 }
 
@@ -52,7 +52,7 @@ fn the_address_is_added_with_the_first_permit() {
 }
 
 fn losses_logged(w: &World) -> usize {
-    w.stories(|s| matches!(s, Notice::AddressLost { .. }))
+    w.stories(|s| matches!(s, LogNotice::AddressLost { .. }))
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_released_address_is_not_logged_as_lost() {
     assert!(w.present.is_empty());
     assert_eq!(losses_logged(&w), 0);
 
-    let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
+    let mut w = owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release);
     w.run(secs(5));
     assert!(w.present.is_empty());
     assert_eq!(losses_logged(&w), 0);
@@ -89,7 +89,7 @@ fn fault_75_a_member_without_its_interface_hands_over() {
     w.event(gone());
     assert_eq!(
         w.engine.ineligible_apart_from_drain(),
-        Some(Ineligible::Host("its interface vip0 is gone".into()))
+        Some(IneligibilityReason::Host("its interface vip0 is gone".into()))
     );
     w.lead(1);
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
@@ -104,8 +104,8 @@ fn fault_75_a_member_without_its_interface_hands_over() {
     assert!(w.told(is_add).is_empty(), "there is nothing to add it to");
 
     let mut w = World::steady();
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.event(gone());
     w.set_addresses(&[]);
     w.run(secs(2));
@@ -240,7 +240,7 @@ fn a_removed_member_releases_after_the_usual_delay() {
             w.end_move(true);
         }
         w.routes_lead_to("eni-b");
-        w.raft(|v| v.removed = Some(99));
+        w.raft(|v| v.removal_index = Some(99));
         w.run(ms(990));
         assert!(w.told(is_remove).is_empty());
         // A removed member may never learn that the move has ended. It then reads the routes itself.
@@ -273,7 +273,7 @@ fn a_renewed_claim_releases_no_routed_address() {
     w.end_move(false);
     w.follow(4, Some(B));
     w.claimed_by("b", 4, &[]);
-    assert_eq!(w.claim().kind, Kind::Renewal);
+    assert_eq!(w.claim().kind, MoveKind::Renewal);
     w.run(secs(30));
     assert!(w.told(is_remove).is_empty());
     w.end_move(true);
@@ -329,7 +329,7 @@ fn refuse_address(w: &mut World) {
 #[test]
 fn fault_87_a_refused_address_overrides_min_hold() {
     let mut w = World::failed_over();
-    w.peer("c", |p| p.reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     refuse_address(&mut w);
     assert_eq!(w.transfers().first(), Some(&B));
 }
@@ -344,7 +344,7 @@ fn is_unhealthy_after(present: &[Vip], ends: &[&Event]) -> bool {
         assert!(!std::mem::take(&mut w.address_changes).is_empty());
         w.event((*end).clone());
     }
-    w.engine.fitness().is_unhealthy()
+    w.engine.effective_health().is_unhealthy()
 }
 
 #[test]
@@ -367,16 +367,16 @@ fn a_repaired_host_is_healthy_at_once() {
     let mut w = World::steady();
     refuse_address(&mut w);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
-    assert!(w.engine.fitness().is_unhealthy());
+    assert!(w.engine.effective_health().is_unhealthy());
     w.event(Event::AddressesBlocked(None));
-    assert!(!w.engine.fitness().is_unhealthy());
+    assert!(!w.engine.effective_health().is_unhealthy());
 }
 
 #[test]
 fn a_repaired_host_adds_the_address_at_once() {
     let mut w = World::steady();
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     refuse_address(&mut w);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
     w.forget();
@@ -388,9 +388,9 @@ fn a_repaired_host_adds_the_address_at_once() {
 #[test]
 fn repeated_refusals_double_the_penalty() {
     // The lease expires as the clock jumps. With `hold`, the member would then try to restore the address.
-    let mut w = World::steady_with(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
+    let mut w = World::steady_with(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release);
+    w.peer("b", |p| p.is_reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     for minutes in [10, 20, 40, 60, 60] {
         refuse_address(&mut w);
         w.hands.address = true;
@@ -398,19 +398,19 @@ fn repeated_refusals_double_the_penalty() {
         for _ in 0..minutes * 60 - 10 {
             w.jump(secs(1));
         }
-        assert!(w.engine.fitness().is_unhealthy(), "{minutes} minutes");
+        assert!(w.engine.effective_health().is_unhealthy(), "{minutes} minutes");
         for _ in 0..20 {
             w.jump(secs(1));
         }
-        assert!(!w.engine.fitness().is_unhealthy(), "{minutes} minutes");
+        assert!(!w.engine.effective_health().is_unhealthy(), "{minutes} minutes");
     }
 }
 
 #[test]
 fn an_address_on_a_renamed_interface_is_renewed() {
     let mut w = World::steady_with(|s| s.address_lifetime = Some(secs(3)));
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.event(Event::InterfaceGone(Some("its interface vip0 is gone".into())));
     w.forget();
     w.run(secs(10));
@@ -422,11 +422,11 @@ fn fault_87_a_refused_address_causes_a_handover() {
     let mut w = World::steady();
     refuse_address(&mut w);
     assert_eq!(w.transfers().first(), Some(&B), "b lost the VIP more than min_hold_s ago");
-    assert!(w.engine.fitness().is_unhealthy());
+    assert!(w.engine.effective_health().is_unhealthy());
 
     let mut w = World::steady();
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.forget();
     for _ in 0..10 {
         refuse_address(&mut w);
@@ -434,7 +434,7 @@ fn fault_87_a_refused_address_causes_a_handover() {
     assert!(w.open() && w.transfers().is_empty(), "the owner stays, because nobody else may own");
     assert!(w.told(is_add).len() <= 8, "the retries back off: {}", w.told(is_add).len());
     w.put_addresses();
-    assert!(!w.engine.fitness().is_unhealthy());
+    assert!(!w.engine.effective_health().is_unhealthy());
 }
 
 #[test]
@@ -449,13 +449,13 @@ fn a_leader_with_blocked_addresses_does_not_claim() {
 #[test]
 fn a_reelected_owner_without_ec2_keeps_its_routes() {
     let mut w = World::steady_with(two_families);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.looks_fail(secs(70), &unreachable());
     w.follow(3, None);
     let now = w.now;
     w.peer("b", |p| {
         serves_ipv4_only(p);
-        p.reached = Some(now);
+        p.ec2_reached_at = Some(now);
     });
     w.forget();
     w.lead(3);
@@ -470,18 +470,18 @@ fn two_families(s: &mut Setup) {
     s.vips = vec![vip(), "fd00:77::10/128".parse().unwrap()];
 }
 
-fn serves_ipv4_only(p: &mut Peer) {
+fn serves_ipv4_only(p: &mut PeerReport) {
     (p.health, p.serves_some) = (Health::Unhealthy("IPv6 is switched off on lo".into()), true);
 }
 
 #[test]
 fn an_ipv4_only_member_replaces_an_unhealthy_owner() {
     let mut w = World::steady_with(two_families);
-    w.peer("b", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
     w.peer("c", serves_ipv4_only);
     w.run(secs(20));
     assert!(w.transfers().is_empty(), "this member serves both VIPs");
-    assert_eq!(w.engine.unfit(&name("c")), None, "c is able to take over");
+    assert_eq!(w.engine.why_unfit(&name("c")), None, "c is able to take over");
     w.unhealthy();
     w.until(|w| w.transfers() == [C]);
 }
@@ -509,12 +509,12 @@ fn ipv6_blocked_everywhere_moves_nothing() {
     w.peer("b", serves_ipv4_only);
     w.peer("c", serves_ipv4_only);
     w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
-    assert!(w.engine.serves_some());
+    assert!(w.engine.serves_some_clients());
     assert_eq!(w.engine.refused_vips(), ["fd00:77::10/128".parse().unwrap()].into());
     w.set_addresses(&[]);
-    assert!(!w.engine.has_other_vips());
+    assert!(!w.engine.has_all_unrefused_vips());
     w.set_addresses(&[vip()]);
-    assert!(w.engine.has_other_vips());
+    assert!(w.engine.has_all_unrefused_vips());
     w.run(secs(60));
     assert!(w.transfers().is_empty());
     w.ask(1, Some("b"), TransferMode::DryRun);
@@ -527,7 +527,7 @@ fn ipv6_blocked_everywhere_moves_nothing() {
 fn hold_keeps_the_address_without_a_quorum() {
     let mut w = owner(|_| {});
     w.run_by(secs(3600), secs(1));
-    w.raft(|v| (v.role, v.leader) = (Role::Candidate, None));
+    w.raft(|v| (v.role, v.leader) = (RaftRole::Candidate, None));
     w.run_by(secs(3600), secs(1));
     assert!(!w.open() && w.told(is_remove).is_empty());
     assert!(w.told(is_swap).is_empty(), "fault 25");
@@ -537,13 +537,13 @@ fn hold_keeps_the_address_without_a_quorum() {
 #[test]
 fn release_removes_the_address_after_the_lease() {
     for candidate in [false, true] {
-        let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
+        let mut w = owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release);
         w.acknowledge();
         let end = w.gate.expect("open").deadline();
         w.now = end;
         w.tick();
         if candidate {
-            w.raft(|v| (v.role, v.leader) = (Role::Candidate, None));
+            w.raft(|v| (v.role, v.leader) = (RaftRole::Candidate, None));
         }
         w.jump(ms(200));
         assert!(w.told(is_remove).is_empty());
@@ -560,7 +560,7 @@ fn release_removes_the_address_after_the_lease() {
 
 #[test]
 fn release_waits_for_a_known_leaders_claim() {
-    let mut w = owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
+    let mut w = owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release);
     w.follow(3, Some(C));
     w.run(secs(5));
     assert!(w.told(is_remove).is_empty());
@@ -568,10 +568,10 @@ fn release_waits_for_a_known_leaders_claim() {
 
 #[test]
 fn release_keeps_the_address_during_a_handover() {
-    let mut w = World::failed_over_with(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release);
+    let mut w = World::failed_over_with(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release);
     w.hands.swap = false;
     w.forget();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(ms(1000));
     assert!(w.engine.is_handing_over() && w.transfers().is_empty());
     w.run(ms(500));
@@ -615,7 +615,7 @@ fn fault_88_hold_renews_but_adds_no_address() {
 /// The owner has no quorum, so only `hold` restores the address.
 #[test]
 fn a_restarted_owner_restores_a_routed_address() {
-    use OnQuorumLoss::{Hold, Release};
+    use QuorumLossPolicy::{Hold, Release};
     let cases = [
         ("a", "eni-a", Hold, true),
         ("a", "eni-b", Hold, false),
@@ -623,7 +623,7 @@ fn a_restarted_owner_restores_a_routed_address() {
         ("a", "eni-a", Release, false),
     ];
     for (owner, routed_to, policy, restores) in cases {
-        let mut w = World::restarted(|s| s.tunable.on_quorum_loss = policy);
+        let mut w = World::restarted(|s| s.reloadable.on_quorum_loss = policy);
         w.routes_lead_to(routed_to);
         w.run(secs(20));
         w.claimed_by(owner, 1, &[]);
@@ -650,7 +650,8 @@ fn an_older_move_frees_no_address() {
     w.put_addresses();
     w.routes_lead_to("eni-a");
     for (term, member) in [(2, "a"), (3, "b")] {
-        let claim = Command::Claim { member: name(member), term: Term(term), at: WallMs(0), routes: vec![] };
+        let claim =
+            LedgerCommand::Claim { member: name(member), term: Term(term), at: WallMs(0), routes: vec![] };
         w.index += 1;
         w.ledger.apply(w.index, term, &claim);
     }

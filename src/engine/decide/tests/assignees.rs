@@ -8,7 +8,7 @@ use super::shared_failure::{checkup, has_down};
 use super::world::*;
 use super::zonal::{dead, zonal};
 use crate::decide::*;
-use vipd_model::route::{Destination, ElasticIp};
+use vipd_model::route::{ElasticIp, RouteDestination};
 use vipd_model::*;
 
 fn allocations() -> [AllocationId; 2] {
@@ -19,7 +19,7 @@ fn private_ips(who: &str) -> [Ipv4Addr; 2] {
     [11, 12].map(|host| Ipv4Addr::new(10, 0, who.as_bytes()[0], host))
 }
 
-pub(super) fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
+pub(super) fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut PeerReport)) {
     w.reports(who, |peer| {
         peer.private_ips = allocations().into_iter().zip(private_ips(who)).collect();
         change(peer);
@@ -32,24 +32,25 @@ pub(super) fn assignees(w: &World) -> String {
     enis.map(|eni| eni.as_str().trim_start_matches("eni-")).collect()
 }
 
-fn unknown(peer: &mut Peer) {
+fn unknown(peer: &mut PeerReport) {
     peer.health = Health::Unknown("no verdict".into());
 }
 
 pub(super) fn group() -> World {
-    group_with(Routing::Zonal)
+    group_with(RoutingMode::Zonal)
 }
 
-pub(super) fn group_with(routing: Routing) -> World {
+pub(super) fn group_with(routing: RoutingMode) -> World {
     let mut w = World::with(|setup| {
         zonal(setup);
-        (setup.elastic_ips, setup.tunable.routing) = (allocations().into(), routing);
+        (setup.elastic_ips, setup.reloadable.routing) = (allocations().into(), routing);
     });
     w.event(Event::PrivateIps(Ok(private_ips("a").into())));
     let associated = [("b", 0), ("c", 1)].map(|(who, index)| {
         // With single routing, the leadership would return to a healthy assignee.
-        reports(&mut w, who, if routing == Routing::Single { unknown } else { |_: &mut Peer| {} });
-        let to = Destination { eni: eni(&format!("eni-{who}")), private_ip: Some(private_ips(who)[index]) };
+        reports(&mut w, who, if routing == RoutingMode::Single { unknown } else { |_: &mut PeerReport| {} });
+        let to =
+            RouteDestination { eni: eni(&format!("eni-{who}")), private_ip: Some(private_ips(who)[index]) };
         ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, index as u8), association: Some(to) }
     });
     w.cloud.set_elastic_ips(&allocations(), allocations().into_iter().zip(associated).collect());
@@ -85,7 +86,7 @@ fn a_displaced_elastic_ip_leaves_its_server() {
 fn an_elastic_ip_may_use_another_address() {
     let mut w = group();
     let (mut all, lowest) = (w.cloud.elastic_ips.clone(), Ipv4Addr::new(10, 0, b'b', 5));
-    let association = Some(Destination { eni: eni("eni-b"), private_ip: Some(lowest) });
+    let association = Some(RouteDestination { eni: eni("eni-b"), private_ip: Some(lowest) });
     all.insert(table("eipalloc-f"), ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 99), association });
     w.cloud.set_elastic_ips(&allocations(), all);
     w.run_by(secs(12), ms(50));
@@ -110,7 +111,7 @@ fn a_missing_haproxy_ranks_below_a_denial() {
     let mut w = group();
     w.event(Event::Health(Health::Absent("no socket".into()).into()));
     reports(&mut w, "c", |peer| {
-        peer.denied = [(Resource::ElasticIp(table("eipalloc-1")), "denied".into())].into()
+        peer.denied_resources = [(RouteResource::ElasticIp(table("eipalloc-1")), "denied".into())].into()
     });
     reports(&mut w, "b", dead);
     w.run(secs(1));
@@ -123,9 +124,12 @@ fn a_rebalance_ends_despite_a_stuck_table() {
     w.deny.insert(table("rtb-3"));
     reports(&mut w, "c", dead);
     w.run(secs(1));
-    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
     w.run(secs(2));
-    assert_eq!((assignees(&w), &w.answers[..]), ("ba".into(), &[(RequestId(1), Ok(Answer::Kept))][..]));
+    assert_eq!(
+        (assignees(&w), &w.answers[..]),
+        ("ba".into(), &[(RequestId(1), Ok(ControlResponse::Applied))][..])
+    );
     reports(&mut w, "b", dead);
     w.run(secs(2));
     reports(&mut w, "b", |_| {});
@@ -137,8 +141,8 @@ fn a_rebalance_ends_despite_a_stuck_table() {
 fn a_failure_behind_a_cut_moves_the_elastic_ip() {
     for has_failed in [false, true] {
         let mut w = group();
-        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
-        let contact = Contact { serves: Some(false), has_failed, ports, ..Contact::default() };
+        let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
+        let contact = PeerContact { serves: Some(false), has_failed, ports, ..PeerContact::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.run_with(&[C], ms(400));
         assert_eq!(assignees(&w) != "bc", has_failed);
@@ -153,7 +157,7 @@ fn a_rebalance_ends_without_a_read() {
     w.run(secs(2));
     reports(&mut w, "c", |_| {});
     w.hands.look = false;
-    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
     w.run(secs(3));
     assert!(assignees(&w).contains('c'));
     reports(&mut w, "c", dead);
@@ -165,7 +169,7 @@ fn a_rebalance_ends_without_a_read() {
 
 #[test]
 fn a_follower_takes_what_the_owner_cannot_receive() {
-    let mut w = group_with(Routing::Single);
+    let mut w = group_with(RoutingMode::Single);
     w.event(Event::PrivateIps(Err("none is free".into())));
     reports(&mut w, "b", dead);
     w.run(secs(2));
@@ -181,10 +185,10 @@ fn an_unreported_server_is_probed_at_local_ports() {
     });
     (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
     // Any entry gives the engine the ledger.
-    w.apply(Term(1), &crate::ledger::Command::Resume);
-    w.event(Event::Probed(ProbeView {
+    w.apply(Term(1), &crate::ledger::LedgerCommand::Resume);
+    w.event(Event::PortsProbed(PortProbeView {
         own_ports: vec![([10, 0, 0, 1], 443).into()],
-        ..ProbeView::default()
+        ..PortProbeView::default()
     }));
     w.run_by(secs(31), ms(500));
     let first = w.engine.probe_plan().targets.get(&name("b")).map(|(ports, _)| ports[0]);
@@ -196,10 +200,10 @@ fn a_shared_backend_failure_moves_no_elastic_ip() {
     for (down_on_b, expected) in [("app", "bc"), ("app db", "ac")] {
         let mut w = group();
         w.event(checkup("app"));
-        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
+        let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
         reports(&mut w, "c", |peer| {
             has_down(peer, "app");
-            peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into();
+            peer.contacts = [(name("b"), PeerContact { ports, ..PeerContact::default() })].into();
         });
         reports(&mut w, "b", |peer| {
             peer.health = Health::Unhealthy("the kernel refuses a VIP".into());
@@ -217,11 +221,11 @@ fn a_detour_reaches_a_member_behind_a_cut() {
         let mut w = group();
         // Everything is assigned to c. Its quarantine keeps the owner from handing over.
         reports(&mut w, "b", dead);
-        reports(&mut w, "c", |peer| peer.quarantined = true);
+        reports(&mut w, "c", |peer| peer.is_quarantined = true);
         w.unhealthy();
         w.run(secs(2));
         assert_eq!((assignees(&w), w.transfers()), ("cc".into(), vec![]));
-        reports(&mut w, "b", |peer| peer.reachable = false);
+        reports(&mut w, "b", |peer| peer.is_reachable = false);
         reports(&mut w, "c", |peer| {
             dead(peer);
             peer.healthy_peers.extend(hears_b.then(|| name("b")));
@@ -243,15 +247,17 @@ fn an_unreported_server_starts_a_turn_if_heard() {
         let of_b = RouteKey::Elastic { allocation: allocations()[0].clone() };
         w.ledger.assignment.unconfirmed.insert(of_b.resource(), [name("c")].into());
         // Any entry gives the engine the ledger.
-        w.apply(Term(1), &crate::ledger::Command::Resume);
+        w.apply(Term(1), &crate::ledger::LedgerCommand::Resume);
         w.event(Event::PrivateIps(Ok(private_ips("a").into())));
         let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
-        let ports =
-            [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() })]
-                .into();
-        w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+        let ports = [(
+            name("b"),
+            ProbedPorts { open: only_if(is_open), closed: only_if(!is_open), ..ProbedPorts::default() },
+        )]
+        .into();
+        w.event(Event::PortsProbed(PortProbeView { ports, ..PortProbeView::default() }));
         w.run(secs(1));
-        let contact = Contact { serves: is_heard.then_some(true), ..Contact::default() };
+        let contact = PeerContact { serves: is_heard.then_some(true), ..PeerContact::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.lead(2);
         w.run_with(&[C], secs(8));
@@ -263,13 +269,13 @@ fn an_unreported_server_starts_a_turn_if_heard() {
 #[test]
 fn an_exited_vipd_is_no_stalled_host() {
     // The last report of a vipd that has just exited is still current.
-    let silent: fn(&mut Peer) = |_| {};
+    let silent: fn(&mut PeerReport) = |_| {};
     for (end, stays) in
         [(silent, false), (|peer| peer.has_exited = true, true), (|peer| peer.is_stopping = true, true)]
     {
         let mut w = group();
-        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
-        let contact = Contact { ports, haproxy_answers: Some(false), ..Contact::default() };
+        let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
+        let contact = PeerContact { ports, haproxy_answers: Some(false), ..PeerContact::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         reports(&mut w, "b", end);
         w.run_with(&[C], secs(3));
@@ -284,15 +290,15 @@ fn an_exited_vipd_is_no_stalled_host() {
 #[test]
 fn an_elastic_ip_returns_for_a_lost_part() {
     let mut w = group();
-    reports(&mut w, "b", |peer| peer.declared = shop(PartState::Served));
+    reports(&mut w, "b", |peer| peer.declared = shop(ServicePartState::Served));
     reports(&mut w, "c", |peer| peer.declared = shop(UNBOUND));
     w.declares(UNBOUND);
     reports(&mut w, "b", |peer| {
         dead(peer);
-        peer.declared = shop(PartState::Served);
+        peer.declared = shop(ServicePartState::Served);
     });
     w.run(secs(2));
-    reports(&mut w, "b", |peer| peer.declared = shop(PartState::Served));
+    reports(&mut w, "b", |peer| peer.declared = shop(ServicePartState::Served));
     w.run(secs(9));
     assert_eq!(assignees(&w), "ac");
     w.run(secs(3));
@@ -302,8 +308,8 @@ fn an_elastic_ip_returns_for_a_lost_part() {
 #[test]
 fn a_drain_takes_only_its_members_elastic_ips() {
     for (drained, expected) in [("b", "aa"), ("d", "bc")] {
-        let mut w = group_with(Routing::Single);
-        w.there_and_back_for(Some(crate::ledger::Cause::Drain), drained);
+        let mut w = group_with(RoutingMode::Single);
+        w.there_and_back_for(Some(crate::ledger::SwitchoverCause::Drain), drained);
         w.settle();
         assert_eq!(assignees(&w), expected, "{drained}");
     }

@@ -2,14 +2,14 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Kind, Phases};
-use vipd_model::route::Outcome;
+use crate::ledger::{LedgerCommand, MoveKind, MovePhases};
+use vipd_model::route::SwapOutcome;
 use vipd_model::*;
 
 const MINUTE: u64 = 60;
 
 fn calm_proposals(w: &World) -> Vec<Time> {
-    w.told(|e| matches!(e, Effect::Propose(Command::Calm { .. })))
+    w.told(|e| matches!(e, Effect::Propose(LedgerCommand::Calm { .. })))
 }
 
 /// Returns an owner after a failover or a planned move in which each phase has a different length. `t0` is when the old
@@ -21,9 +21,9 @@ fn after_timed_move(planned: bool) -> World {
         w.hand_over("b", "a", 1);
     }
     let t0 = w.now;
-    w.raft(|v| v.heard = Some(t0));
+    w.raft(|v| v.last_append_at = Some(t0));
     w.now = t0 + ms(175);
-    w.view.campaigned = Some(t0 + ms(170));
+    w.view.campaigned_at = Some(t0 + ms(170));
     w.lead(2);
     w.acknowledge();
     w.now = t0 + ms(178);
@@ -47,7 +47,7 @@ fn a_swap_with_a_settled_intent_is_dropped() {
     w.run(ms(500));
     w.apply_next();
     w.run(ms(20));
-    // The `Outcome` entry is proposed. Raft's view flaps, so the member leads the same term again, without a lease.
+    // The `SwapOutcome` entry is proposed. Raft's view flaps, so the member leads the same term again, without a lease.
     w.follow(2, None);
     w.lead(2);
     w.forget();
@@ -64,12 +64,13 @@ fn a_move_records_its_phases() {
         let m = w.ledger.last_move().expect("a move");
         let us = |n: u64| Some(n * 1000);
         let (detect, elect) = if planned { (None, us(175)) } else { (us(170), us(5)) };
-        let expected = Phases { detect, elect, claim: us(3), address: us(1), route: us(30), verify: us(4) };
+        let expected =
+            MovePhases { detect, elect, claim: us(3), address: us(1), route: us(30), verify: us(4) };
         assert_eq!(m.phases, expected);
         assert_eq!(m.total_us, us(213));
         assert!(m.in_sync && w.claim().done);
         assert_eq!(m.request_ids, ["req", "req"]);
-        let kind = if planned { Kind::Switchover } else { Kind::Failover };
+        let kind = if planned { MoveKind::Switchover } else { MoveKind::Failover };
         assert_eq!(m.kind, kind);
     }
 }
@@ -83,8 +84,8 @@ fn phases_add_up_even_if_some_are_missing() {
         w.now = t0 + ms(500);
         let heard = w.now;
         w.raft(|v| {
-            v.heard = (!old_campaign).then_some(heard);
-            v.campaigned = Some(t0);
+            v.last_append_at = (!old_campaign).then_some(heard);
+            v.campaigned_at = Some(t0);
         });
         w.now = w.now + ms(7);
         w.hands.address = address;
@@ -114,7 +115,7 @@ fn an_unverified_move_ends_after_five_seconds() {
     w.forget();
     w.run(secs(15));
     assert!(w.ledger.last_move().is_some_and(|m| m.in_sync));
-    assert_eq!(w.told(|e| matches!(e, Effect::Propose(Command::Moved { .. }))).len(), 1);
+    assert_eq!(w.told(|e| matches!(e, Effect::Propose(LedgerCommand::Moved { .. }))).len(), 1);
 }
 
 /// A proposal without a response is repeated once a second.
@@ -144,7 +145,7 @@ fn fault_36_only_known_outcomes_are_settled() {
     w.apply_all();
     w.put_addresses();
     for (swap, permit) in std::mem::take(&mut w.air) {
-        let outcome = if swap.route == route("rtb-1") { done() } else { Outcome::Unknown(timeout()) };
+        let outcome = if swap.route == route("rtb-1") { done() } else { SwapOutcome::Unknown(timeout()) };
         // Fault 36: the call took effect, even if it timed out.
         w.cloud.routes.insert(swap.route.clone(), at("eni-a"));
         w.finish_one(swap, permit, outcome);
@@ -167,7 +168,7 @@ fn fault_36_only_known_outcomes_are_settled() {
 #[test]
 fn a_later_success_settles_no_unknown_call() {
     let mut w = World::failed_over();
-    w.finish(&Outcome::Unknown(timeout()));
+    w.finish(&SwapOutcome::Unknown(timeout()));
     w.run(secs(10));
     assert_eq!(w.told(is_swap).len(), 4, "the first calls had no effect, so they are repeated");
     assert!(w.claim().done);
@@ -184,7 +185,7 @@ fn calm_counts_from_the_latest_unknown_call() {
     w.hands.swap = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
     w.until(|w| !w.air.is_empty());
-    w.finish(&Outcome::Unknown(timeout()));
+    w.finish(&SwapOutcome::Unknown(timeout()));
     w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
     let ended = w.now;
     w.run_by(secs(16 * MINUTE), ms(50));
@@ -194,7 +195,7 @@ fn calm_counts_from_the_latest_unknown_call() {
 
 #[test]
 fn fenced_and_refused_calls_are_settled() {
-    for outcome in [Outcome::Fenced(Fenced::Closed), Outcome::Refused(timeout())] {
+    for outcome in [SwapOutcome::Fenced(FencingReason::Closed), SwapOutcome::Refused(timeout())] {
         let mut w = World::failed_over();
         w.finish(&outcome);
         w.run(secs(6));
@@ -257,13 +258,13 @@ fn a_refused_moved_entry_backs_off() {
         w.now = w.now + ms(1);
         w.acknowledge();
     }
-    let moved = |e: &Effect| matches!(e, Effect::Propose(Command::Moved { .. }));
+    let moved = |e: &Effect| matches!(e, Effect::Propose(LedgerCommand::Moved { .. }));
     assert!((10..=20).contains(&w.told(moved).len()), "{}", w.told(moved).len());
 }
 
 #[test]
 fn a_move_is_logged_once_when_committed() {
-    let over = |s: &Notice| matches!(s, Notice::MoveEnded { .. });
+    let over = |s: &LogNotice| matches!(s, LogNotice::MoveEnded { .. });
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(secs(4));
@@ -271,13 +272,13 @@ fn a_move_is_logged_once_when_committed() {
     w.hands.apply = true;
     w.run(secs(20));
     let phases = w.ledger.last_move().expect("a move").phases;
-    let told = Effect::Report(Notice::MoveEnded { kind: Kind::Failover, phases });
+    let told = Effect::Notify(LogNotice::MoveEnded { kind: MoveKind::Failover, phases });
     assert_eq!((w.told(|e| *e == told).len(), w.stories(over)), (1, 1));
 
     let mut w = World::failed_over();
     w.hands.apply = false;
     w.run(ms(500));
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.apply_next();
     assert!(w.engine.is_handing_over());
     assert_eq!(w.stories(over), 1, "the move is logged during a handover too");
@@ -289,7 +290,7 @@ fn a_restart_logs_no_old_move() {
     w.claimed_by("a", 1, &[]);
     w.end_move(true);
     w.run(secs(1));
-    assert_eq!(w.stories(|s| matches!(s, Notice::MoveEnded { .. })), 0);
+    assert_eq!(w.stories(|s| matches!(s, LogNotice::MoveEnded { .. })), 0);
 }
 
 #[test]
@@ -299,7 +300,7 @@ fn a_refused_or_lost_outcome_is_proposed_again() {
         w.hands.apply = false;
         w.run(ms(500));
         w.apply_next();
-        let is_outcome = |(_, c): &(Term, Command)| matches!(c, Command::Outcome { .. });
+        let is_outcome = |(_, c): &(Term, LedgerCommand)| matches!(c, LedgerCommand::Outcome { .. });
         assert!(w.log.back().is_some_and(is_outcome));
         if refused {
             w.refuse();
@@ -319,7 +320,7 @@ fn a_refused_or_lost_outcome_is_proposed_again() {
 
 #[test]
 fn a_move_without_tables_is_not_in_sync() {
-    let mut w = World::failed_over_with(|s| s.tunable.tables.clear());
+    let mut w = World::failed_over_with(|s| s.reloadable.tables.clear());
     w.run(ms(4990));
     assert!(!w.claim().done);
     w.run(secs(1));

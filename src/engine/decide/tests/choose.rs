@@ -2,59 +2,59 @@
 //! tie.
 
 use super::world::*;
-use crate::decide::choice::evidence::drawbacks::Drawback;
-use crate::decide::choice::evidence::members::Departure;
-use crate::decide::choice::evidence::service::Service::{self, *};
+use crate::decide::choice::evidence::drawbacks::TargetDrawback;
+use crate::decide::choice::evidence::members::DepartureKind;
+use crate::decide::choice::evidence::service::ServiceGrade::{self, *};
 use crate::decide::choice::place::choose::*;
-use vipd_model::NoticeUrgency::{Beginning, Due, Imminent, Stays};
+use vipd_model::HostNoticeUrgency::{Beginning, Due, Imminent, Stays};
 
-type Change = fn(&mut Offer<'_>);
+type Change = fn(&mut TargetOffer<'_>);
 
 const FIT: Change = |_| {};
-const BARRED: Change = |offer| offer.obstacle = Obstacle::Barred;
-const LAST_RESORT: Change = |offer| offer.obstacle = Obstacle::LastResort;
-const UNKNOWN: Change = |offer| offer.service = Unknown;
-const AT_MAXCONN: Change = |offer| offer.drawback = Drawback::AtMaxconn;
-const LACKS_PORT: Change = |offer| offer.drawback = Drawback::MissingPort(443);
-const DENIED: Change = |offer| offer.is_denied = true;
-const LOSES_PART: Change = |offer| offer.drawback = Drawback::LosesParts(1);
+const BARRED: Change = |offer| offer.obstacle = MoveObstacle::Barred;
+const LAST_RESORT: Change = |offer| offer.obstacle = MoveObstacle::LastResort;
+const UNKNOWN: Change = |offer| offer.grade = Unknown;
+const AT_MAXCONN: Change = |offer| offer.drawback = TargetDrawback::AtMaxconn;
+const LACKS_PORT: Change = |offer| offer.drawback = TargetDrawback::MissingPort(443);
+const DENIED: Change = |offer| offer.lacks_permission = true;
+const LOSES_PART: Change = |offer| offer.drawback = TargetDrawback::LosesParts(1);
 const NOTICE: Change = |offer| offer.notice = Due;
-const JUST_FAILED: Change = |offer| offer.hold = secs(7);
-const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0) });
+const JUST_FAILED: Change = |offer| offer.hold_left = secs(7);
+const HOME: Change = |offer| offer.return_target = Some(ReturnTarget { priority: 1, wait: secs(0) });
 
 /// Describes the decision for the clients of `source`. b and c start as flawless offers, to which `of_b` and `of_c` are
 /// applied.
-fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
+fn decision(source: MoveSource, of_b: &[Change], of_c: &[Change]) -> String {
     let names = [name("b"), name("c")];
     let offer = |name, changes: &[Change]| {
-        let (obstacle, drawback) = (Obstacle::None, Drawback::None);
-        let mut offer = Offer {
+        let (obstacle, drawback) = (MoveObstacle::None, TargetDrawback::None);
+        let mut offer = TargetOffer {
             name,
             obstacle,
-            service: Healthy,
+            grade: Healthy,
             drawback,
             notice: Stays,
-            hold: secs(0),
-            home: None,
-            is_denied: false,
+            hold_left: secs(0),
+            return_target: None,
+            lacks_permission: false,
             regain_wait: None,
         };
         changes.iter().for_each(|change| change(&mut offer));
         offer
     };
     match choose(&source, &[offer(&names[0], of_b), offer(&names[1], of_c)], |_| ()) {
-        Decision::Move { to, motive, .. } => format!("{} for {motive:?}", to.name),
-        Decision::Wait { to, left, .. } => format!("{} in {left:?}", to.name),
-        Decision::Stay(Stay::NoTarget { objections, .. }) => {
+        MoveDecision::Move { to, motive, .. } => format!("{} for {motive:?}", to.name),
+        MoveDecision::Wait { to, remaining: left, .. } => format!("{} in {left:?}", to.name),
+        MoveDecision::Stay(StayReason::NoTarget { objections, .. }) => {
             format!("{:?}", objections.iter().map(|(_, objection)| objection).collect::<Vec<_>>())
         }
-        Decision::Stay(Stay::Kept { keep, .. }) => format!("Kept({keep:?})"),
-        Decision::Stay(stay) => format!("{stay:?}"),
+        MoveDecision::Stay(StayReason::Kept { keep_reason: keep, .. }) => format!("Kept({keep:?})"),
+        MoveDecision::Stay(stay) => format!("{stay:?}"),
     }
 }
 
-fn serving(service: Service) -> Source {
-    Source::serving(service)
+fn serving(service: ServiceGrade) -> MoveSource {
+    MoveSource::with_grade(service)
 }
 
 #[test]
@@ -69,8 +69,8 @@ fn clients_leave_a_failing_member() {
         (Partial, LOSES_PART, "[Drawback, Obstacle]"),
         (Absent, LOSES_PART, "b for Failure"),
         (Absent, UNKNOWN, "[Service, Obstacle]"),
-        (Down, |offer| offer.service = Absent, "b for Failure"),
-        (Down, |offer| offer.service = Down, "[Service, Obstacle]"),
+        (Down, |offer| offer.grade = Absent, "b for Failure"),
+        (Down, |offer| offer.grade = Down, "[Service, Obstacle]"),
         (Down, LAST_RESORT, "b for Failure"),
     ] {
         assert_eq!(decision(serving(service), &[other], &[BARRED]), expected, "{service:?}");
@@ -79,8 +79,9 @@ fn clients_leave_a_failing_member() {
 
 #[test]
 fn a_planned_departure_accepts_no_loss() {
-    let [planned, forced] = [Departure::Planned, Departure::Forced].map(|how| serving(Healthy).leaving(how));
-    let partial: Change = |offer| offer.service = Partial;
+    let [planned, forced] =
+        [DepartureKind::Planned, DepartureKind::Forced].map(|how| serving(Healthy).with_departure(how));
+    let partial: Change = |offer| offer.grade = Partial;
     assert_eq!(decision(planned, &[UNKNOWN], &[BARRED]), "b for Departure");
     assert_eq!(decision(planned, &[partial], &[AT_MAXCONN]), "[Service, Drawback]");
     assert_eq!(decision(forced, &[partial], &[AT_MAXCONN]), "c for Departure");
@@ -89,7 +90,7 @@ fn a_planned_departure_accepts_no_loss() {
 
 #[test]
 fn a_refusal_names_what_stops_the_departure() {
-    let source = serving(Partial).leaving(Departure::Planned);
+    let source = serving(Partial).with_departure(DepartureKind::Planned);
     assert_eq!(decision(source, &[UNKNOWN, AT_MAXCONN], &[BARRED]), "[Drawback, Obstacle]");
 }
 
@@ -105,7 +106,7 @@ fn an_imminent_notice_lowers_the_demands() {
         (DENIED, "[Denial, Obstacle]", "[Denial, Obstacle]"),
         (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
     ] {
-        let decide = |notice| decision(Source { notice, ..serving(Healthy) }, &[other], &[BARRED]);
+        let decide = |notice| decision(MoveSource { notice, ..serving(Healthy) }, &[other], &[BARRED]);
         assert_eq!([decide(Due), decide(Imminent)], [when_due, when_imminent]);
     }
 }
@@ -128,10 +129,13 @@ fn clients_skip_a_member_with_a_notice() {
 
 #[test]
 fn a_notice_moves_even_kept_clients() {
-    let paused = |source| Source { keep: Some(Keep::Paused), ..source };
+    let paused = |source| MoveSource { keep_reason: Some(KeepClientsReason::Paused), ..source };
     assert_eq!(decision(paused(serving(Down)), &[], &[]), "Kept(Paused)");
-    assert_eq!(decision(paused(serving(Healthy).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");
-    assert_eq!(decision(paused(Source { notice: Due, ..serving(Healthy) }), &[], &[]), "b for Notice");
+    assert_eq!(
+        decision(paused(serving(Healthy).with_departure(DepartureKind::Forced)), &[], &[]),
+        "Kept(Paused)"
+    );
+    assert_eq!(decision(paused(MoveSource { notice: Due, ..serving(Healthy) }), &[], &[]), "b for Notice");
 }
 
 #[test]
@@ -149,7 +153,7 @@ fn clients_return_only_to_a_flawless_home() {
 
 #[test]
 fn clients_wait_for_the_best_home() {
-    let best: Change = |offer| offer.home = Some(Home { priority: 2, wait: secs(3) });
+    let best: Change = |offer| offer.return_target = Some(ReturnTarget { priority: 2, wait: secs(3) });
     assert_eq!(decision(serving(Healthy), &[HOME], &[best]), "c in 3s");
 }
 
@@ -163,7 +167,7 @@ fn only_served_clients_wait() {
 /// Two hosts with the same event reach its last minutes a moment apart.
 #[test]
 fn a_scheduled_event_is_not_left_for_another() {
-    let source = Source { notice: Beginning, ..serving(Healthy) };
+    let source = MoveSource { notice: Beginning, ..serving(Healthy) };
     assert_eq!(decision(source, &[NOTICE], &[BARRED]), "[Notice, Obstacle]");
 }
 
@@ -177,6 +181,6 @@ fn a_lost_part_outweighs_a_difference() {
 
 #[test]
 fn served_clients_wait_for_a_complete_member() {
-    let incomplete: Change = |offer| offer.drawback = Drawback::SharesLack(1);
+    let incomplete: Change = |offer| offer.drawback = TargetDrawback::LacksSameParts(1);
     assert_eq!(decision(serving(Partial), &[incomplete], &[JUST_FAILED]), "c in 7s");
 }

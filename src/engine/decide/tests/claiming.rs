@@ -2,10 +2,10 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Kind};
+use crate::ledger::{LedgerCommand, MoveKind};
 use vipd_model::*;
 
-fn kind(w: &World) -> Kind {
+fn kind(w: &World) -> MoveKind {
     w.ledger.claim.as_ref().expect("a claim").kind
 }
 
@@ -13,7 +13,7 @@ fn kind(w: &World) -> Kind {
 fn a_leader_claims_every_route_at_once() {
     let mut w = World::new();
     let effects = w.lead(1);
-    let [Command::Claim { member, term, routes, .. }] = proposed(&effects)[..] else {
+    let [LedgerCommand::Claim { member, term, routes, .. }] = proposed(&effects)[..] else {
         panic!("one claim: {effects:?}");
     };
     assert_eq!((member, *term), (&name("a"), Term(1)));
@@ -26,7 +26,7 @@ fn a_claim_lists_tagged_tables_last() {
     w.cloud.tables = vec![table("rtb-9"), table("rtb-1")];
     w.run(secs(21));
     let effects = w.lead(1);
-    let [Command::Claim { routes, .. }] = proposed(&effects)[..] else {
+    let [LedgerCommand::Claim { routes, .. }] = proposed(&effects)[..] else {
         panic!("one claim: {effects:?}");
     };
     assert_eq!(*routes, [route("rtb-1"), route("rtb-2"), route("rtb-9")]);
@@ -39,7 +39,7 @@ fn a_claim_fits_into_one_entry() {
     w.cloud.tables = (0..2 * route::ROUTES_MAX).map(|n| table(&format!("rtb-{n:08x}"))).collect();
     w.run(secs(21));
     let effects = w.lead(1);
-    let [Command::Claim { routes, .. }] = proposed(&effects)[..] else {
+    let [LedgerCommand::Claim { routes, .. }] = proposed(&effects)[..] else {
         panic!("one claim: {effects:?}");
     };
     assert_eq!(routes.len(), route::ROUTES_MAX);
@@ -48,7 +48,7 @@ fn a_claim_fits_into_one_entry() {
 #[test]
 fn only_a_leader_claims() {
     let mut w = World::new();
-    for role in [Role::Learner, Role::Follower, Role::Candidate] {
+    for role in [RaftRole::Learner, RaftRole::Follower, RaftRole::Candidate] {
         w.raft(|v| (v.role, v.term) = (role, Term(3)));
         w.run(secs(3));
     }
@@ -80,7 +80,7 @@ fn a_claim_of_an_earlier_term_opens_nothing() {
     w.hands.apply = true;
     w.run(ms(10));
     assert_eq!(w.gate.map(|p| p.term()), Some(Term(4)));
-    assert_eq!(kind(&w), Kind::Renewal);
+    assert_eq!(kind(&w), MoveKind::Renewal);
 }
 
 /// Raft still reports this member as the leader.
@@ -129,7 +129,7 @@ fn a_claim_proposed_twice_is_one_claim() {
     w.hands.apply = true;
     w.run(secs(2));
     assert!(w.open(), "a slow log does not lock the owner out");
-    assert_eq!(kind(&w), Kind::Failover);
+    assert_eq!(kind(&w), MoveKind::Failover);
     assert_eq!(w.ledger.claim.as_ref().map(|c| c.epoch), Some(Epoch(2)));
     assert!(w.ledger.last_move().is_some_and(|m| m.total_us.is_some()));
 }
@@ -149,8 +149,8 @@ fn the_ledger_determines_a_claims_kind() {
     let mut w = World::new();
     w.lead(1);
     w.apply_all();
-    assert_eq!(kind(&w), Kind::First);
-    assert_eq!(kind(&World::failed_over()), Kind::Failover);
+    assert_eq!(kind(&w), MoveKind::First);
+    assert_eq!(kind(&World::failed_over()), MoveKind::Failover);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn refused_claims_back_off_and_log_once() {
     assert!((4..=5).contains(&w.claims()), "soon at first: {}", w.claims());
     refuse_for(&mut w, 2000);
     assert!((20..=30).contains(&w.claims()), "then ten times a second: {}", w.claims());
-    let claiming = |s: &Notice| matches!(s, Notice::Claiming { .. });
+    let claiming = |s: &LogNotice| matches!(s, LogNotice::Claiming { .. });
     assert_eq!(w.stories(claiming), 1);
     w.lead(2);
     w.forget();

@@ -6,52 +6,55 @@ use super::reload::current_tunable;
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
-use vipd_model::PartState::{HostOnly, Lacking, Served, Unknown};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
+use vipd_model::ServicePartState::{HostOnly, Lacking, Served, Unknown};
 use vipd_model::*;
 
-const SHOP: Part = Part::Port(8080);
-pub(super) const UNBOUND: PartState = Lacking(Lack::Unbound);
+const SHOP: ServicePart = ServicePart::Port(8080);
+pub(super) const UNBOUND: ServicePartState = Lacking(PartFault::Unbound);
 
-pub(super) fn list(parts: impl IntoIterator<Item = (Part, PartState)>) -> Declared {
-    parts.into_iter().map(|(part, state)| DeclaredPart::new(part, state)).collect()
+pub(super) fn list(parts: impl IntoIterator<Item = (ServicePart, ServicePartState)>) -> DeclaredService {
+    parts.into_iter().map(|(part, state)| DeclaredServicePart::new(part, state)).collect()
 }
 
-pub(super) fn shop(state: PartState) -> Declared {
+pub(super) fn shop(state: ServicePartState) -> DeclaredService {
     list([(SHOP, state)])
 }
 
-pub(super) fn expected(state: PartState) -> Declared {
-    [DeclaredPart { is_expected: true, ..DeclaredPart::new(SHOP, state) }].into_iter().collect()
+pub(super) fn expected(state: ServicePartState) -> DeclaredService {
+    [DeclaredServicePart { is_expected: true, ..DeclaredServicePart::new(SHOP, state) }].into_iter().collect()
 }
 
 impl World {
     /// Declares the port, and lets the local sockets show it in `state`.
-    pub(super) fn declares(&mut self, state: PartState) {
+    pub(super) fn declares(&mut self, state: ServicePartState) {
         self.names_ports(&[8080]);
-        self.event(Event::Probed(ProbeView { parts: [(SHOP, state)].into(), ..ProbeView::default() }));
+        self.event(Event::PortsProbed(PortProbeView {
+            parts: [(SHOP, state)].into(),
+            ..PortProbeView::default()
+        }));
     }
 
     fn names_ports(&mut self, ports: &[u16]) {
         let service_ports = ports.iter().copied().collect();
-        self.event(Event::Configured(Tunable { service_ports, ..current_tunable(self) }));
+        self.event(Event::ConfigReloaded(ReloadableSettings { service_ports, ..current_tunable(self) }));
     }
 
-    fn lists(&mut self, who: &str, declared: Declared) {
+    fn lists(&mut self, who: &str, declared: DeclaredService) {
         self.peer(who, |peer| (peer.applied, peer.declared) = (u64::MAX, declared));
     }
 
     pub(super) fn gate(&self) -> String {
-        self.engine.not_in_service(true, false).unwrap_or_default()
+        self.engine.why_not_in_service(true, false).unwrap_or_default()
     }
 
     /// Returns an owner with the port in the state `here`, which has just got the VIP from b. c is dead.
-    fn after_move(cause: Option<Cause>, here: PartState, at_b: &Declared) -> Self {
+    fn after_move(cause: Option<SwitchoverCause>, here: ServicePartState, at_b: &DeclaredService) -> Self {
         let mut w = Self::new();
         w.claimed_by("b", 1, &[]);
         w.declares(here);
         w.peer("c", dead);
-        w.peer("b", |peer| (peer.reachable, peer.declared) = (false, at_b.clone()));
+        w.peer("b", |peer| (peer.is_reachable, peer.declared) = (false, at_b.clone()));
         if cause.is_some() {
             w.hand_over_for(cause, "b", "a", 1);
         }
@@ -62,7 +65,7 @@ impl World {
     }
 
     /// Lets b come back, and returns whether it gets the VIP after `policy.min_hold_s`.
-    fn returns_to(&mut self, at_b: Declared) -> bool {
+    fn returns_to(&mut self, at_b: DeclaredService) -> bool {
         self.lists("b", at_b);
         self.run(ms(9_900));
         assert_eq!(self.transfers(), []);
@@ -128,7 +131,7 @@ fn a_port_may_be_meant_for_the_host_alone() {
 #[test]
 fn a_port_that_was_served_is_lost_on_the_hosts_own_address() {
     let mut w = World::steady();
-    for state in [Served, Lacking(Lack::BoundElsewhere)] {
+    for state in [Served, Lacking(PartFault::BoundElsewhere)] {
         w.lists("b", shop(state));
         w.lists("c", shop(state));
         w.declares(if state == Served { Served } else { HostOnly });
@@ -149,16 +152,16 @@ fn the_ninth_port_is_on_the_list_but_not_probed() {
 #[test]
 fn a_drain_avoids_a_member_that_lacks_a_part() {
     for (part, lack) in [
-        (SHOP, Lack::Unbound),
-        (Part::Backend("app".into()), Lack::Missing),
-        (Part::Vip(vip()), Lack::Unbound),
+        (SHOP, PartFault::Unbound),
+        (ServicePart::Backend("app".into()), PartFault::Missing),
+        (ServicePart::Vip(vip()), PartFault::Unbound),
     ] {
         let mut w = World::steady();
         w.lists("b", list([(part.clone(), Lacking(lack))]));
         w.lists("c", list([(part.clone(), Served)]));
-        w.ask(1, Some("b"), TransferMode::Do);
-        assert_matches!(&w.answers[..], [(_, Err(Refusal::Worse(_, why)))] if why.contains(&part.to_string()));
-        w.order(2, Directive::Drain(name("a")), WhilePaused::Refuse);
+        w.ask(1, Some("b"), TransferMode::Execute);
+        assert_matches!(&w.answers[..], [(_, Err(RequestRefusal::WouldServeWorse(_, why)))] if why.contains(&part.to_string()));
+        w.order(2, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
         w.run(ms(100));
         assert_eq!(w.transfers(), [C], "{part}");
     }
@@ -168,23 +171,25 @@ fn a_drain_avoids_a_member_that_lacks_a_part() {
 fn a_part_that_works_nowhere_is_no_drawback() {
     let mut w = World::steady();
     w.lists("b", shop(UNBOUND));
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
 
 #[test]
 fn clients_return_for_a_lost_part() {
-    for cause in [None, Some(Cause::Health), Some(Cause::Stop), Some(Cause::Notice)] {
+    for cause in
+        [None, Some(SwitchoverCause::Health), Some(SwitchoverCause::Stop), Some(SwitchoverCause::Notice)]
+    {
         let mut w = World::after_move(cause, UNBOUND, &shop(Served));
         assert!(w.returns_to(shop(Served)), "{cause:?}");
-        assert_eq!(w.cause(), Cause::Return);
+        assert_eq!(w.cause(), SwitchoverCause::Return);
     }
 }
 
 #[test]
 fn an_operators_move_is_not_undone() {
-    for cause in [Cause::Operator, Cause::Drain] {
+    for cause in [SwitchoverCause::Operator, SwitchoverCause::Drain] {
         assert!(
             !World::after_move(Some(cause), UNBOUND, &shop(Served)).returns_to(shop(Served)),
             "{cause:?}"
@@ -209,15 +214,17 @@ fn a_part_that_the_clients_never_had_moves_nobody() {
 
 #[test]
 fn a_member_without_a_list_causes_no_return() {
-    assert!(!World::after_move(None, UNBOUND, &Declared::default()).returns_to(Declared::default()));
+    assert!(
+        !World::after_move(None, UNBOUND, &DeclaredService::default()).returns_to(DeclaredService::default())
+    );
 }
 
 #[test]
 fn a_pause_delays_the_return() {
     let mut w = World::after_move(None, UNBOUND, &shop(Served));
-    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) });
     assert!(!w.returns_to(shop(Served)));
-    w.apply(Term(2), &Command::Resume);
+    w.apply(Term(2), &LedgerCommand::Resume);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
@@ -228,7 +235,7 @@ fn a_new_leader_prefers_a_difference_to_its_own_lack() {
     w.claimed_by("b", 1, &[]);
     w.declares(UNBOUND);
     w.peer("b", |peer| {
-        (peer.reachable, peer.proxies_down, peer.declared) = (false, Some(0), expected(Served))
+        (peer.is_reachable, peer.proxies_down, peer.declared) = (false, Some(0), expected(Served))
     });
     w.peer("c", |peer| (peer.proxies_down, peer.declared) = (Some(1), expected(Served)));
     w.lead(2);
@@ -243,11 +250,11 @@ fn an_unpublished_backend_is_lacking_and_moves_nobody() {
     }
     let app = || ["app".to_owned()].into();
     for backends in [
-        Backends { up: app(), ..Backends::default() },
-        Backends { unpublished: app(), ..Backends::default() },
+        BackendStates { up: app(), ..BackendStates::default() },
+        BackendStates { unpublished: app(), ..BackendStates::default() },
     ] {
-        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     }
     w.run(secs(5));
     assert!(w.gate().contains("backend app (unpublished") && w.transfers().is_empty(), "{}", w.gate());
@@ -267,11 +274,11 @@ fn widening_a_bind_passes_the_gate() {
 fn an_incomplete_count_of_proxies_holds_no_drain() {
     for are_some_unknown in [false, true] {
         let mut w = World::steady();
-        let backends = Backends { are_some_unknown, ..Backends::default() };
-        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+        let backends = BackendStates { are_some_unknown, ..BackendStates::default() };
+        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
         w.peer("b", |peer| peer.proxies_down = Some(1));
-        w.ask(1, Some("b"), TransferMode::Do);
+        w.ask(1, Some("b"), TransferMode::Execute);
         w.run(ms(100));
         assert_eq!(w.transfers() == [B], are_some_unknown);
     }

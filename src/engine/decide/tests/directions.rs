@@ -3,8 +3,8 @@
 use super::former_owner::{LIMIT, has_relay, owner, silent};
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Kind;
-use vipd_model::route::{CloudError, Outcome};
+use crate::ledger::MoveKind;
+use vipd_model::route::{CloudError, SwapOutcome};
 use vipd_model::*;
 
 impl World {
@@ -13,15 +13,15 @@ impl World {
     }
 
     fn target_of_new_connections(&self) -> Option<String> {
-        self.relay_plan().directions.new.as_ref().map(Name::to_string)
+        self.relay_plan().directions.new_connections_to.as_ref().map(Name::to_string)
     }
 
-    fn directions_for(&self, host: &str) -> Directions {
-        self.relay_plan().directed.into_iter().find(|(directed, _)| *directed == name(host)).unwrap().1
+    fn directions_for(&self, host: &str) -> RelayDirections {
+        self.relay_plan().directed_hosts.into_iter().find(|(directed, _)| *directed == name(host)).unwrap().1
     }
 
     fn directed_hosts(&self) -> Vec<String> {
-        let hosts = self.relay_plan().directed.into_iter().map(|(host, _)| host);
+        let hosts = self.relay_plan().directed_hosts.into_iter().map(|(host, _)| host);
         hosts.filter(|host| *host != self.settings.me).map(String::from).collect()
     }
 }
@@ -47,7 +47,7 @@ fn failed_over() -> World {
     w.peer("c", has_relay);
     w.peer("b", |p| {
         has_relay(p);
-        p.reachable = false;
+        p.is_reachable = false;
     });
     w.claimed_by("b", 1, &[]);
     w.end_move(true);
@@ -57,7 +57,7 @@ fn failed_over() -> World {
     w.lead(2);
     w.acknowledge();
     w.apply_all();
-    assert_eq!(w.claim().kind, Kind::Failover);
+    assert_eq!(w.claim().kind, MoveKind::Failover);
     w
 }
 
@@ -85,7 +85,7 @@ fn an_owner_that_cannot_serve_takes_no_connections() {
         (w.target_of_new_connections().as_deref(), w.directed_hosts()),
         (Some("a"), vec!["b".to_owned(), "c".to_owned()])
     );
-    w.order(9, Directive::Pause, WhilePaused::Refuse);
+    w.order(9, OperatorOrder::Pause, PausePolicy::Refuse);
     w.apply_all();
     w.unhealthy();
     assert_eq!(w.target_of_new_connections(), None);
@@ -94,24 +94,28 @@ fn an_owner_that_cannot_serve_takes_no_connections() {
 #[test]
 fn former_owners_hold_connections_until_the_limit() {
     let mut w = third_owner();
-    w.peer("b", |p| p.relay = Some(RelayReport { open: 3, ..RelayReport::default() }));
+    w.peer("b", |p| p.relay = Some(RelayReport { open_connections: 3, ..RelayReport::default() }));
     assert_eq!(w.holders(), ["a", "b", "c"]);
     assert!(w.relay_plan().directions.is_searching(&name("a")));
-    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining.map(|(open, _)| open), Some(3));
+    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining_connections.map(|(open, _)| open), Some(3));
     w.run_by(LIMIT + secs(1), ms(100));
     assert_eq!(w.holders(), ["a"]);
     assert!(!w.relay_plan().directions.is_searching(&name("a")), "the owner is at rest");
-    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining, None);
+    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining_connections, None);
 }
 
 #[test]
 fn a_former_owner_that_cannot_serve_is_no_holder() {
     let cases: [fn(&mut World); 4] = [
         |w| w.relay_finds(silent("b", secs(3))),
-        |w| w.relay_finds(|view| view.probed.get_mut(&name("b")).unwrap().state = Some(HostState::default())),
+        |w| {
+            w.relay_finds(|view| {
+                view.tunnel_probes.get_mut(&name("b")).unwrap().state = Some(ProbedHostState::default())
+            })
+        },
         |w| {
             drop(w.peer("b", |p| {
-                (p.ineligible, p.reachable) = (Some("its interface is detached".into()), false)
+                (p.ineligible, p.is_reachable) = (Some("its interface is detached".into()), false)
             }))
         },
         |w| drop(w.peer("b", |p| p.relay = None)),
@@ -123,7 +127,7 @@ fn a_former_owner_that_cannot_serve_is_no_holder() {
         assert_eq!(w.holders(), ["a", "c"]);
         w.peer("b", |p| {
             has_relay(p);
-            p.reachable = false;
+            p.is_reachable = false;
         });
         w.relay_finds(|_| {});
         assert_eq!(w.holders(), ["a", "b", "c"], "its HAProxy serves without vipd");
@@ -149,9 +153,12 @@ fn a_lost_owners_kernel_must_answer_within_the_grace() {
 fn a_holder_that_missed_a_probe_comes_last() {
     let mut w = third_owner();
     w.relay_finds(silent("b", ms(10)));
-    assert_eq!(w.relay_plan().directions.likely.len(), 3);
+    assert_eq!(w.relay_plan().directions.likely_holders.len(), 3);
     w.relay_finds(silent("b", secs(1)));
-    assert_eq!((w.holders().len(), w.relay_plan().directions.likely), (3, [name("a"), name("c")].into()));
+    assert_eq!(
+        (w.holders().len(), w.relay_plan().directions.likely_holders),
+        (3, [name("a"), name("c")].into())
+    );
 }
 
 #[test]
@@ -161,7 +168,7 @@ fn a_lost_holder_comes_last_on_slow_networks() {
         silent("b", secs(1))(view);
         silent("c", ms(200))(view);
     });
-    assert_eq!(w.relay_plan().directions.likely, [name("a"), name("c")].into());
+    assert_eq!(w.relay_plan().directions.likely_holders, [name("a"), name("c")].into());
 }
 
 #[test]
@@ -183,7 +190,7 @@ fn directions_omit_unreachable_holders() {
         for (one, other) in [("b", "c"), ("c", "b")] {
             w.peer(one, |p| {
                 has_relay(p);
-                p.reachable = who_reports.contains(one);
+                p.is_reachable = who_reports.contains(one);
                 p.relay.as_mut().unwrap().unreached.extend(who_misses.contains(one).then(|| name(other)));
             });
         }
@@ -195,13 +202,13 @@ fn directions_omit_unreachable_holders() {
 fn a_host_with_stalled_forwarding_serves_locally() {
     let stalls = |has_address| {
         move |view: &mut RelayView| {
-            view.probed.get_mut(&name("b")).unwrap().state =
-                Some(HostState { has_address, has_traffic: true, is_stalled: true });
+            view.tunnel_probes.get_mut(&name("b")).unwrap().state =
+                Some(ProbedHostState { has_address, has_traffic: true, is_stalled: true });
         }
     };
     let mut w = third_owner();
     let target = |w: &World, host: &str| {
-        let target = w.directions_for(host).new;
+        let target = w.directions_for(host).new_connections_to;
         assert_eq!(w.engine.relay_status(w.now, &name(host)).forwards_to, target);
         target
     };
@@ -239,7 +246,7 @@ fn a_follower_forwards_only_to_a_serving_owner() {
         |w| {
             w.peer("b", |p| {
                 has_relay(p);
-                p.reachable = false;
+                p.is_reachable = false;
             });
         },
     ];
@@ -255,7 +262,7 @@ fn an_unhealthy_follower_forwards_to_a_silent_owner() {
     let mut w = World::former_owner();
     w.peer("b", |p| {
         has_relay(p);
-        p.reachable = false;
+        p.is_reachable = false;
     });
     w.unhealthy();
     assert_eq!(w.target_of_new_connections().as_deref(), Some("b"));
@@ -264,9 +271,9 @@ fn an_unhealthy_follower_forwards_to_a_silent_owner() {
 #[test]
 fn an_unhealthy_owner_hands_over_without_ec2() {
     let mut w = owner();
-    w.peer("c", |p| p.reachable = false);
-    w.peer("b", |p| p.cut_off = Some("timed out".into()));
-    assert!(w.engine.unfit(&name("b")).is_some() && !w.engine.is_handing_over());
+    w.peer("c", |p| p.is_reachable = false);
+    w.peer("b", |p| p.ec2_problem = Some("timed out".into()));
+    assert!(w.engine.why_unfit(&name("b")).is_some() && !w.engine.is_handing_over());
     w.unhealthy();
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
@@ -282,7 +289,7 @@ fn forwarding_prevents_a_turn_while_ec2_hangs() {
         w.relay_finds(silent("b", if is_forwarded { ms(0) } else { secs(3) }));
         let silence = CloudError::Timeout { action: "ReplaceRoute", ms: 1_000 };
         for _ in 0..8 {
-            w.finish(&Outcome::Unknown(silence.clone()));
+            w.finish(&SwapOutcome::Unknown(silence.clone()));
             w.looks_fail(secs(1), &silence);
         }
         assert_eq!(!w.transfers().is_empty(), hands_over);
@@ -292,7 +299,7 @@ fn forwarding_prevents_a_turn_while_ec2_hangs() {
 #[test]
 fn an_unreported_host_is_directed_if_it_answers() {
     let mut w = failed_over();
-    w.peer("b", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
     w.change_addresses();
     w.relay_finds(|_| {});
     assert_eq!(
@@ -305,7 +312,7 @@ fn an_unreported_host_is_directed_if_it_answers() {
 #[test]
 fn a_member_of_unknown_health_gets_a_turn() {
     let mut w = failed_over();
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| {
         has_relay(p);
         p.health = Health::Unknown("its socket cannot be read".into());
@@ -317,7 +324,7 @@ fn a_member_of_unknown_health_gets_a_turn() {
     let (swap, permit) = w.air.remove(0);
     w.finish_one(swap, permit, done());
     for _ in 0..20 {
-        w.finish(&Outcome::Unknown(silence.clone()));
+        w.finish(&SwapOutcome::Unknown(silence.clone()));
         w.looks_fail(secs(1), &silence);
     }
     assert_eq!(w.transfers().first(), Some(&C));
@@ -333,7 +340,7 @@ fn a_possibly_stranded_route_starts_a_turn() {
         (p.has_addresses, p.applied) = (false, u64::MAX);
         p.health = Health::Unknown("its socket cannot be read".into());
     });
-    w.peer("c", |p| p.reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.claimed_by("b", 1, &[]);
     w.end_move(true);
     w.claimed_by("c", 2, &[]);
@@ -347,7 +354,7 @@ fn a_possibly_stranded_route_starts_a_turn() {
     w.relay_finds(silent("c", secs(3)));
     let silence = CloudError::Timeout { action: "ReplaceRoute", ms: 1_000 };
     for _ in 0..20 {
-        w.finish(&Outcome::Unknown(silence.clone()));
+        w.finish(&SwapOutcome::Unknown(silence.clone()));
         w.looks_fail(secs(1), &silence);
     }
     assert_eq!(w.transfers().first(), Some(&B));
@@ -358,12 +365,12 @@ fn a_possibly_stranded_route_starts_a_turn() {
 fn a_throttled_but_forwarded_route_starts_no_turn() {
     for (is_forwarded, hands_over) in [(true, false), (false, true)] {
         let mut w = failed_over();
-        w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+        w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
         w.hands.swap = false;
         w.change_addresses();
         w.relay_finds(silent("b", if is_forwarded { ms(0) } else { secs(3) }));
         for _ in 0..80 {
-            w.finish(&Outcome::Refused(CloudError::Throttled { action: "ReplaceRoute" }));
+            w.finish(&SwapOutcome::Refused(CloudError::Throttled { action: "ReplaceRoute" }));
             w.run(ms(100));
         }
         assert_eq!(!w.transfers().is_empty(), hands_over);
@@ -392,7 +399,7 @@ fn a_host_without_a_relay_proves_no_isolation() {
     w.relay_finds(|view| {
         silent("b", secs(5))(view);
         silent("c", secs(20))(view);
-        view.probed.get_mut(&name("c")).unwrap().state = None;
+        view.tunnel_probes.get_mut(&name("c")).unwrap().state = None;
     });
     assert_eq!(w.holders(), ["a"]);
 }

@@ -6,7 +6,7 @@ use super::world::*;
 use super::zonal::dead;
 use crate::decide::timing::UNATTENDED_LIMIT;
 use crate::decide::*;
-use crate::ledger::Cause;
+use crate::ledger::SwitchoverCause;
 use vipd_model::*;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -28,13 +28,13 @@ const DRAWBACKS: [Drawback; 6] = [
     Drawback::OnBackups,
 ];
 
-fn ports(open: &[u16], closed: &[u16]) -> Contact {
+fn ports(open: &[u16], closed: &[u16]) -> PeerContact {
     let [open, closed] = [open, closed].map(|ports| ports.iter().copied().collect());
-    Contact { ports: Ports { open, closed, ..Ports::default() }, ..Contact::default() }
+    PeerContact { ports: ProbedPorts { open, closed, ..ProbedPorts::default() }, ..PeerContact::default() }
 }
 
 impl Drawback {
-    fn seen_by_probes(self) -> Contact {
+    fn seen_by_probes(self) -> PeerContact {
         match self {
             Self::NoHaproxy => ports(&[], &[]),
             Self::ClosedPort => ports(&[], &[80, 443]),
@@ -43,11 +43,11 @@ impl Drawback {
         }
     }
 
-    fn report(self, peer: &mut Peer) {
+    fn report(self, peer: &mut PeerReport) {
         match self {
             Self::NoHaproxy => peer.health = Health::Absent("no such socket".into()),
             Self::ClosedPort => {}
-            Self::UnboundPort => peer.declared = list([(Part::Port(443), UNBOUND)]),
+            Self::UnboundPort => peer.declared = list([(ServicePart::Port(443), UNBOUND)]),
             Self::BackendDown => peer.proxies_down = Some(1),
             Self::Full => peer.is_full = true,
             Self::OnBackups => peer.on_backups = ["db".to_owned()].into(),
@@ -57,9 +57,9 @@ impl Drawback {
 
 impl World {
     /// Gives b the drawback, and lets c probe a and b. `change` alters c's report.
-    fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut Peer)) -> Self {
-        let reading = Some(ProxiesDown::default());
-        self.event(Event::Health(Checkup { proxies_down: reading, ..Health::Healthy.into() }));
+    fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut PeerReport)) -> Self {
+        let reading = Some(ProxyStates::default());
+        self.event(Event::Health(HealthSummary { proxies_down: reading, ..Health::Healthy.into() }));
         self.reports("c", |peer| {
             peer.contacts =
                 [(name("a"), ports(&[80, 443], &[])), (name("b"), drawback.seen_by_probes())].into();
@@ -71,40 +71,43 @@ impl World {
 
     /// Returns this member with the drawback, just elected after b has fallen silent. `end` alters b's last report. c
     /// is a witness.
-    fn elected_with(drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
+    fn elected_with(drawback: Drawback, end: impl Fn(&mut PeerReport)) -> Self {
         Self::elected_in(Self::with(|setup| setup.members[2].witness = true), drawback, end)
     }
 
-    fn elected_in(mut w: Self, drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
+    fn elected_in(mut w: Self, drawback: Drawback, end: impl Fn(&mut PeerReport)) -> Self {
         w.claimed_by("b", 1, &[]);
         let mut own = healthy();
         drawback.report(&mut own);
         let count = own.proxies_down.unwrap_or_default();
-        let backends = Backends { on_backups: own.on_backups, ..Backends::default() };
-        w.event(Event::Health(Checkup {
+        let backends = BackendStates { on_backups: own.on_backups, ..BackendStates::default() };
+        w.event(Event::Health(HealthSummary {
             busy: own.is_full.then(|| "maxconn".into()),
-            proxies_down: Some(ProxiesDown { count, backends, ..ProxiesDown::default() }),
+            proxies_down: Some(ProxyStates { count, backends, ..ProxyStates::default() }),
             ..own.health.into()
         }));
         let service_ports = own.declared.unbound_ports().collect();
-        w.event(Event::Configured(Tunable { service_ports, ..super::reload::current_tunable(&w) }));
+        w.event(Event::ConfigReloaded(ReloadableSettings {
+            service_ports,
+            ..super::reload::current_tunable(&w)
+        }));
         let parts = own.declared.iter().map(|entry| (entry.part.clone(), entry.state)).collect();
-        w.event(Event::Probed(ProbeView { parts, ..ProbeView::default() }));
+        w.event(Event::PortsProbed(PortProbeView { parts, ..PortProbeView::default() }));
         w.witness_probes(drawback, ports(&[80, 443], &[]));
         w.reports("b", |peer| {
-            (peer.reachable, peer.proxies_down) = (false, Some(0));
+            (peer.is_reachable, peer.proxies_down) = (false, Some(0));
             end(peer);
         });
         w.lead(2);
         w
     }
 
-    fn witness_probes(&mut self, here: Drawback, at_b: Contact) {
+    fn witness_probes(&mut self, here: Drawback, at_b: PeerContact) {
         self.peer("c", |peer| peer.contacts = [(name("a"), here.seen_by_probes()), (name("b"), at_b)].into());
     }
 }
 
-fn exited(peer: &mut Peer) {
+fn exited(peer: &mut PeerReport) {
     peer.has_exited = true;
 }
 
@@ -112,11 +115,11 @@ fn exited(peer: &mut Peer) {
 fn every_move_avoids_a_drawback() {
     let causes: [fn(&mut World) -> Vec<Effect>; 6] = [
         World::unhealthy,
-        |w| w.ask(1, None, TransferMode::Do),
-        |w| w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse),
-        |w| w.event(Event::Stopping(Stop::Daemon)),
-        |w| w.event(Event::Stopping(Stop::Host)),
-        |w| w.event(Event::HostNotices(vec![notice(NoticeKind::SpotInterruption)])),
+        |w| w.ask(1, None, TransferMode::Execute),
+        |w| w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse),
+        |w| w.event(Event::StopSignaled(StopScope::Daemon)),
+        |w| w.event(Event::StopSignaled(StopScope::Host)),
+        |w| w.event(Event::HostNotices(vec![notice(HostNoticeKind::SpotInterruption)])),
     ];
     for drawback in DRAWBACKS {
         for (case, cause) in causes.into_iter().enumerate() {
@@ -132,14 +135,16 @@ fn every_move_avoids_a_drawback() {
 fn a_drain_without_a_fit_target_needs_force() {
     for drawback in DRAWBACKS {
         let mut w = World::steady().with_drawback(drawback, dead);
-        w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
-        w.ask(2, Some("b"), TransferMode::Do);
+        w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+        w.ask(2, Some("b"), TransferMode::Execute);
         let answers = &w.answers[..];
-        let [(_, Err(Refusal::NobodyFit(why))), (_, Err(Refusal::Worse(..)))] = answers else {
+        let [(_, Err(RequestRefusal::NoFitMember(why))), (_, Err(RequestRefusal::WouldServeWorse(..)))] =
+            answers
+        else {
             panic!("{answers:?}")
         };
         assert!(why.starts_with("b would serve the clients worse"), "{why}");
-        w.order(3, Directive::Drain(name("a")), WhilePaused::Move);
+        w.order(3, OperatorOrder::Drain(name("a")), PausePolicy::Move);
         w.run(ms(100));
         assert_eq!(w.transfers(), [B], "{drawback:?}");
     }
@@ -148,9 +153,9 @@ fn a_drain_without_a_fit_target_needs_force() {
 #[test]
 fn only_a_host_shutdown_accepts_a_drawback() {
     for drawback in DRAWBACKS {
-        for (stop, transfers) in [(Stop::Daemon, vec![]), (Stop::Host, vec![B])] {
+        for (stop, transfers) in [(StopScope::Daemon, vec![]), (StopScope::Host, vec![B])] {
             let mut w = World::steady().with_drawback(drawback, dead);
-            w.event(Event::Stopping(stop));
+            w.event(Event::StopSignaled(stop));
             w.run(ms(100));
             assert_eq!(w.transfers(), transfers, "{drawback:?}, {stop:?}");
         }
@@ -170,8 +175,8 @@ fn a_dead_haproxy_outweighs_any_drawback() {
 #[test]
 fn a_shared_drawback_does_not_count() {
     let mut w = World::steady().with_drawback(Drawback::Full, dead);
-    w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
-    w.ask(1, None, TransferMode::Do);
+    w.event(Event::Health(HealthSummary { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+    w.ask(1, None, TransferMode::Execute);
     w.run(ms(50));
     assert_eq!(w.transfers(), [B]);
 }
@@ -179,12 +184,12 @@ fn a_shared_drawback_does_not_count() {
 #[test]
 fn backups_count_only_against_real_servers() {
     let mut w = World::steady().with_drawback(Drawback::OnBackups, |_| {});
-    let backends = Backends { on_backups: ["db".to_owned()].into(), ..Backends::default() };
-    let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-    w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    let backends = BackendStates { on_backups: ["db".to_owned()].into(), ..BackendStates::default() };
+    let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+    w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     w.run(secs(20));
     assert_eq!(w.transfers(), [], "no client leaves for a drawback");
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(ms(50));
     assert_eq!(w.transfers(), [B]);
 }
@@ -192,11 +197,11 @@ fn backups_count_only_against_real_servers() {
 #[test]
 fn a_planned_move_prefers_the_most_similar_member() {
     let mut w = World::steady();
-    let one_down = Some(ProxiesDown { count: 1, ..ProxiesDown::default() });
-    w.event(Event::Health(Checkup { proxies_down: one_down, ..Health::Healthy.into() }));
+    let one_down = Some(ProxyStates { count: 1, ..ProxyStates::default() });
+    w.event(Event::Health(HealthSummary { proxies_down: one_down, ..Health::Healthy.into() }));
     w.peer("b", |peer| peer.proxies_down = Some(0));
     w.peer("c", |peer| peer.proxies_down = Some(1));
-    w.ask(1, None, TransferMode::Do);
+    w.ask(1, None, TransferMode::Execute);
     w.run(ms(50));
     assert_eq!(w.transfers(), [C]);
 }
@@ -239,14 +244,14 @@ fn a_leader_does_not_wait_for_a_stalled_owner() {
 
 #[test]
 fn a_leader_with_a_drawback_hands_over() {
-    for (cause, transfers) in [(None, vec![C]), (Some(Cause::Operator), vec![])] {
+    for (cause, transfers) in [(None, vec![C]), (Some(SwitchoverCause::Operator), vec![])] {
         let mut w = World::new();
         w.claimed_by("b", 1, &[]);
-        w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+        w.event(Event::Health(HealthSummary { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
         if cause.is_some() {
             w.hand_over_for(cause, "b", "a", 1);
         }
-        w.peer("b", |peer| peer.reachable = false);
+        w.peer("b", |peer| peer.is_reachable = false);
         w.lead(2);
         assert_eq!(w.transfers(), transfers);
     }
@@ -257,10 +262,10 @@ fn a_table_avoids_a_drawback() {
     for drawback in DRAWBACKS.into_iter().filter(|drawback| *drawback != Drawback::NoHaproxy) {
         // Without the drawback, the table would go to b, which comes first among equals.
         // The quarantines keep the owner from handing over instead.
-        let mut w = World::in_zones().with_drawback(drawback, |peer| peer.quarantined = true);
+        let mut w = World::in_zones().with_drawback(drawback, |peer| peer.is_quarantined = true);
         w.reports("b", |peer| {
             drawback.report(peer);
-            peer.quarantined = true;
+            peer.is_quarantined = true;
         });
         w.unhealthy();
         w.run(secs(1));
@@ -278,21 +283,23 @@ fn a_drawback_blocks_a_tables_return() {
         w.run(secs(12));
         assert_eq!(w.targets(), "aac", "{drawback:?}");
         assert!(
-            w.engine.why_crossing(&table("rtb-2")).is_some_and(|why| !why.contains("has not been given"))
+            w.engine
+                .why_traffic_crosses_zones(&table("rtb-2"))
+                .is_some_and(|why| !why.contains("has not been given"))
         );
     }
 }
 
 #[test]
 fn a_stopping_vipd_without_equal_keeps_its_table() {
-    for (stop, targets) in [(Stop::Daemon, "aba"), (Stop::Host, "bbb")] {
+    for (stop, targets) in [(StopScope::Daemon, "aba"), (StopScope::Host, "bbb")] {
         let mut w = World::in_zones().with_drawback(Drawback::Full, |peer| {
             dead(peer);
-            peer.quarantined = true;
+            peer.is_quarantined = true;
         });
-        w.reports("b", |peer| (peer.is_full, peer.quarantined) = (true, true));
+        w.reports("b", |peer| (peer.is_full, peer.is_quarantined) = (true, true));
         w.run(secs(1));
-        w.event(Event::Stopping(stop));
+        w.event(Event::StopSignaled(stop));
         w.run(secs(1));
         assert_eq!(w.targets(), targets);
     }
@@ -301,14 +308,14 @@ fn a_stopping_vipd_without_equal_keeps_its_table() {
 #[test]
 fn in_service_needs_a_reachable_port() {
     let mut w = World::steady();
-    w.event(Event::Probed(ProbeView {
+    w.event(Event::PortsProbed(PortProbeView {
         own_ports: vec![([10, 0, 1, 10], 80).into()],
-        ..ProbeView::default()
+        ..PortProbeView::default()
     }));
     w.peer("c", |peer| peer.contacts = [(name("a"), ports(&[], &[80]))].into());
-    assert!(w.engine.not_in_service(true, false).is_some_and(|why| why.contains("port 80")));
+    assert!(w.engine.why_not_in_service(true, false).is_some_and(|why| why.contains("port 80")));
     w.peer("c", |peer| peer.contacts = [(name("a"), ports(&[80], &[]))].into());
-    assert_eq!(w.engine.not_in_service(true, false), None);
+    assert_eq!(w.engine.why_not_in_service(true, false), None);
 }
 
 #[test]
@@ -322,9 +329,9 @@ fn a_leader_does_not_wait_for_an_expiring_vip() {
 #[test]
 fn an_imminent_notice_accepts_a_drawback() {
     let mut w = World::steady().with_drawback(Drawback::Full, dead);
-    w.gets_notice(HostNotice { is_near: true, ..notice(NoticeKind::ScheduledEvent) });
+    w.gets_notice(HostNotice { is_near: true, ..notice(HostNoticeKind::ScheduledEvent) });
     assert_eq!(w.transfers(), []);
-    w.gets_notice(notice(NoticeKind::SpotInterruption));
+    w.gets_notice(notice(HostNoticeKind::SpotInterruption));
     assert_eq!(w.transfers().first(), Some(&B));
 }
 
@@ -332,7 +339,7 @@ fn an_imminent_notice_accepts_a_drawback() {
 fn a_scheduled_event_accepts_a_difference_at_last() {
     for drawback in [Drawback::UnboundPort, Drawback::BackendDown, Drawback::Full] {
         let mut w = World::steady().with_drawback(drawback, dead);
-        w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(w.wall().0 + 122_000))));
+        w.gets_notice(HostNotice::new(HostNoticeKind::ScheduledEvent, Some(WallMs(w.wall().0 + 122_000))));
         w.run(secs(1));
         assert_eq!(w.transfers(), [], "{drawback:?}");
         w.run(secs(1));

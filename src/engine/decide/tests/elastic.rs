@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
-use vipd_model::route::{CloudError, Destination, ElasticIp, Outcome};
+use crate::ledger::LedgerCommand;
+use vipd_model::route::{CloudError, ElasticIp, RouteDestination, SwapOutcome};
 use vipd_model::*;
 
 const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 11);
@@ -19,7 +19,8 @@ impl World {
     /// Returns this member just after its election. The Elastic IP is still associated with b, the previous owner.
     fn elastic() -> Self {
         let mut w = Self::with(|setup| {
-            (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
+            (setup.vips, setup.reloadable.tables, setup.elastic_ips) =
+                (vec![], vec![], vec![own_allocation()])
         });
         w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
         w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
@@ -30,7 +31,7 @@ impl World {
     }
 
     fn associate(&mut self, allocation: AllocationId, to: &str, private_ip: Ipv4Addr) {
-        let association = Some(Destination { eni: eni(to), private_ip: Some(private_ip) });
+        let association = Some(RouteDestination { eni: eni(to), private_ip: Some(private_ip) });
         let mut all = self.cloud.elastic_ips.clone();
         all.insert(allocation, ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 10), association });
         self.cloud.set_elastic_ips(&[own_allocation()], all);
@@ -69,7 +70,7 @@ fn an_association_waits_out_the_read_lag() {
 fn a_late_association_is_corrected_at_once() {
     let mut w = World::elastic();
     w.hands.fresh_reads = false;
-    w.peer("c", |peer| (peer.reachable, peer.eni) = (false, Some(eni("eni-c"))));
+    w.peer("c", |peer| (peer.is_reachable, peer.eni) = (false, Some(eni("eni-c"))));
     w.run(secs(3));
     assert_eq!(w.associations(), 1);
     w.hands.fresh_reads = true;
@@ -122,10 +123,10 @@ fn a_handover_waits_for_a_slow_association() {
 #[test]
 fn unreadable_elastic_ips_make_a_member_unhealthy() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
-    w.cloud.elastic_ip_error = Some(vipd_model::route::Explanation::of_text("denied"));
+    w.cloud.elastic_ip_error = Some(vipd_model::route::ErrorExplanation::of_text("denied"));
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.run(secs(21));
-    assert!(w.engine.fitness().is_unhealthy() && w.engine.serves_some());
+    assert!(w.engine.effective_health().is_unhealthy() && w.engine.serves_some_clients());
 }
 
 #[test]
@@ -142,7 +143,7 @@ fn a_silent_member_holds_no_new_elastic_ip_back() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
-    w.peer("c", |peer| peer.reachable = false);
+    w.peer("c", |peer| peer.is_reachable = false);
     w.lead(1);
     w.run(secs(5));
     assert!(!w.told(is_association).is_empty());
@@ -160,14 +161,14 @@ fn a_clusters_first_elastic_ip_waits_for_a_slow_read() {
 }
 
 /// Returns this member as the new owner after b. b still serves the Elastic IP, and its port answers the probes.
-fn served_by_b(report: impl Fn(&mut Peer)) -> World {
+fn served_by_b(report: impl Fn(&mut PeerReport)) -> World {
     served_by_b_after(secs(60), report)
 }
 
 /// `tenure` is how long b has been the owner.
-fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
+fn served_by_b_after(tenure: Duration, report: impl Fn(&mut PeerReport)) -> World {
     let mut w = World::with(|setup| {
-        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
+        (setup.vips, setup.reloadable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
@@ -184,14 +185,21 @@ fn served_by_b_after(tenure: Duration, report: impl Fn(&mut Peer)) -> World {
 /// Applies an assignment of the Elastic IP under the newest claim.
 pub(super) fn assign_to(w: &mut World, who: &str) {
     let (term, epoch, version) = (w.claim().term, w.claim().epoch, w.ledger.assignment.version);
-    let elastic_ips = [(Resource::ElasticIp(own_allocation()), name(who))].into();
+    let elastic_ips = [(RouteResource::ElasticIp(own_allocation()), name(who))].into();
     w.apply(
         term,
-        &Command::Assign { epoch, version, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() },
+        &LedgerCommand::Assign {
+            epoch,
+            version,
+            at: WallMs(0),
+            layout: None,
+            elastic_ips,
+            reasons: [].into(),
+        },
     );
 }
 
-fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
+fn b_reports(w: &mut World, change: impl Fn(&mut PeerReport)) {
     w.peer("b", |peer| {
         peer.eni = Some(eni("eni-b"));
         peer.private_ips = [(own_allocation(), Ipv4Addr::new(10, 0, 2, 11))].into();
@@ -201,16 +209,19 @@ fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
 
 fn b_answers(w: &mut World, is_open: bool) {
     let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
-    let ports =
-        [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() })].into();
-    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+    let ports = [(
+        name("b"),
+        ProbedPorts { open: only_if(is_open), closed: only_if(!is_open), ..ProbedPorts::default() },
+    )]
+    .into();
+    w.event(Event::PortsProbed(PortProbeView { ports, ..PortProbeView::default() }));
 }
 
 /// The Elastic IP leaves when the member's port closes, or after `UNATTENDED_LIMIT`.
 #[test]
 fn a_silent_member_keeps_its_elastic_ip_briefly() {
     for (closes, stays_for) in [(true, secs(10)), (false, secs(33))] {
-        let mut w = served_by_b(|peer| peer.reachable = false);
+        let mut w = served_by_b(|peer| peer.is_reachable = false);
         w.run(stays_for);
         assert_eq!(w.associations(), 0);
         b_answers(&mut w, !closes);
@@ -221,10 +232,10 @@ fn a_silent_member_keeps_its_elastic_ip_briefly() {
 
 #[test]
 fn an_elastic_ip_leaves_a_stalled_host() {
-    let mut w = served_by_b(|peer| peer.reachable = false);
+    let mut w = served_by_b(|peer| peer.is_reachable = false);
     w.run(secs(2));
     assert_eq!((w.associations(), w.engine.probe_plan().unattended), (0, [name("b")].into()));
-    w.event(Event::Probed(ProbeView {
+    w.event(Event::PortsProbed(PortProbeView {
         haproxy_answers: [(name("b"), false)].into(),
         ..w.engine.contacts.view().clone()
     }));
@@ -237,18 +248,18 @@ fn an_elastic_ip_leaves_a_stalled_host() {
 #[test]
 fn only_silence_waits_for_the_grace() {
     let refuse: fn(&mut World) = |w| {
-        w.event(Event::Probed(ProbeView {
-            refusing: [name("b")].into(),
+        w.event(Event::PortsProbed(PortProbeView {
+            refusing_members: [name("b")].into(),
             ..w.engine.contacts.view().clone()
         }));
     };
-    let exit: fn(&mut World) = |w| b_reports(w, |peer| (peer.reachable, peer.has_exited) = (false, true));
-    let drain: fn(&mut World) = |w| drop(w.apply(Term(2), &Command::Drain { member: name("b") }));
+    let exit: fn(&mut World) = |w| b_reports(w, |peer| (peer.is_reachable, peer.has_exited) = (false, true));
+    let drain: fn(&mut World) = |w| drop(w.apply(Term(2), &LedgerCommand::Drain { member: name("b") }));
     for (case, (news, waits)) in
         [(refuse, false), (exit, false), (drain, false), (|_| {}, true)].into_iter().enumerate()
     {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
-        b_reports(&mut w, |peer| peer.reachable = false);
+        let mut w = served_by_b(|peer| peer.is_quarantined = true);
+        b_reports(&mut w, |peer| peer.is_reachable = false);
         b_answers(&mut w, false);
         news(&mut w);
         w.run(ms(if waits { 1_950 } else { 100 }));
@@ -260,12 +271,12 @@ fn only_silence_waits_for_the_grace() {
 
 #[test]
 fn a_paused_host_keeps_its_elastic_ip() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     b_answers(&mut w, false);
     b_stalls(&mut w);
     w.run(ms(1_900));
     b_answers(&mut w, true);
-    b_reports(&mut w, |peer| peer.quarantined = true);
+    b_reports(&mut w, |peer| peer.is_quarantined = true);
     w.run(secs(5));
     assert_eq!(w.associations(), 0);
 }
@@ -274,14 +285,14 @@ fn a_paused_host_keeps_its_elastic_ip() {
 fn b_stalls_for(w: &mut World, time: Duration, pause: Duration) {
     b_stalls(w);
     w.run(time);
-    b_reports(w, |peer| peer.quarantined = true);
+    b_reports(w, |peer| peer.is_quarantined = true);
     b_answers(w, true);
     w.run(pause);
 }
 
 #[test]
 fn the_third_stall_in_a_row_gets_no_grace() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     for associations in [0, 0, 1] {
         b_stalls_for(&mut w, ms(400), ms(300));
         assert_eq!(w.associations(), associations);
@@ -291,7 +302,7 @@ fn the_third_stall_in_a_row_gets_no_grace() {
 #[test]
 fn silences_within_a_minute_share_the_grace() {
     for (pause, associations) in [(secs(50), 1), (secs(61), 0)] {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
+        let mut w = served_by_b(|peer| peer.is_quarantined = true);
         b_stalls_for(&mut w, ms(1_500), pause);
         assert_eq!(w.associations(), 0);
         b_stalls_for(&mut w, ms(1_500), secs(1));
@@ -302,10 +313,10 @@ fn silences_within_a_minute_share_the_grace() {
 #[test]
 fn an_absence_of_vipd_leaves_the_grace_whole() {
     for has_exited in [true, false] {
-        let mut w = served_by_b(|peer| peer.quarantined = true);
-        b_reports(&mut w, |peer| (peer.reachable, peer.has_exited) = (false, has_exited));
+        let mut w = served_by_b(|peer| peer.is_quarantined = true);
+        b_reports(&mut w, |peer| (peer.is_reachable, peer.has_exited) = (false, has_exited));
         w.run(secs(5));
-        b_reports(&mut w, |peer| peer.quarantined = true);
+        b_reports(&mut w, |peer| peer.is_quarantined = true);
         w.run(secs(2));
         b_stalls_for(&mut w, ms(1_500), secs(1));
         assert_eq!(w.associations(), 0, "exited: {has_exited}");
@@ -318,11 +329,11 @@ fn a_member_that_is_cut_off_uses_up_nobodys_grace() {
     w.follow(1, Some(C));
     b_answers(&mut w, false);
     for is_heard in [false, true] {
-        ["b", "c"].into_iter().for_each(|who| drop(w.peer(who, |peer| peer.reachable = is_heard)));
+        ["b", "c"].into_iter().for_each(|who| drop(w.peer(who, |peer| peer.is_reachable = is_heard)));
         w.run(secs(10));
     }
     let grace = w.engine.standings.get(&name("b")).unwrap().grace;
-    assert_eq!(grace.left(w.now), secs(2));
+    assert_eq!(grace.remaining(w.now), secs(2));
 }
 
 #[test]
@@ -330,13 +341,13 @@ fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
     let mut w = assigned_by_c(&["b"], &Health::Healthy);
     w.follow(1, Some(C));
     b_answers(&mut w, false);
-    let missed = Contact { is_missed: true, ..Contact::default() };
+    let missed = PeerContact { is_missed: true, ..PeerContact::default() };
     w.now = w.now + ms(10);
     w.peer("c", |peer| peer.contacts = [(name("b"), missed)].into());
     w.run(ms(1_500));
     w.peer("c", |_| {});
     let grace = w.engine.standings.get(&name("b")).unwrap().grace;
-    assert_eq!(grace.left(w.now), ms(500));
+    assert_eq!(grace.remaining(w.now), ms(500));
 }
 
 /// No call has left for this move. But a read that follows another move closely may be out of date.
@@ -344,17 +355,17 @@ fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
 fn only_a_trusted_read_cancels_a_move() {
     for follows_move in [false, true] {
         let mut w =
-            served_by_b_after(secs(if follows_move { 5 } else { 60 }), |peer| peer.quarantined = true);
+            served_by_b_after(secs(if follows_move { 5 } else { 60 }), |peer| peer.is_quarantined = true);
         w.hands.look = false;
         b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
         w.run(ms(100));
-        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&name("a")));
-        b_reports(&mut w, |peer| peer.quarantined = true);
+        assert_eq!(w.ledger.assignee_of(&RouteResource::ElasticIp(own_allocation())), Some(&name("a")));
+        b_reports(&mut w, |peer| peer.is_quarantined = true);
         w.run(ms(100));
         w.hands.look = true;
         w.run(secs(5));
         let assignee = name(if follows_move { "a" } else { "b" });
-        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&assignee));
+        assert_eq!(w.ledger.assignee_of(&RouteResource::ElasticIp(own_allocation())), Some(&assignee));
         assert_eq!(w.associations(), usize::from(follows_move));
     }
 }
@@ -363,14 +374,14 @@ fn only_a_trusted_read_cancels_a_move() {
 /// `assignees` in turn, and no read has confirmed that. The reads show the address on b.
 fn assigned_by_c(assignees: &[&str], health: &Health) -> World {
     let mut w = World::with(|setup| {
-        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
+        (setup.vips, setup.reloadable.tables, setup.elastic_ips) = (vec![], vec![], vec![own_allocation()])
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
     w.claimed_long_ago_by("c", 1);
     w.now = w.now + secs(60);
     assignees.iter().for_each(|who| assign_to(&mut w, who));
-    b_reports(&mut w, |peer| peer.quarantined = true);
+    b_reports(&mut w, |peer| peer.is_quarantined = true);
     w.peer("c", |peer| (peer.eni, peer.health) = (Some(eni("eni-c")), health.clone()));
     w
 }
@@ -400,7 +411,7 @@ fn an_inherited_move_stays_in_a_pause_or_if_all_fail() {
     for is_paused in [true, false] {
         let mut w = assigned_by_c(&["b", "c", "b"], &down);
         if is_paused {
-            w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+            w.apply(Term(1), &LedgerCommand::Pause { at: WallMs(0) });
         } else {
             b_reports(&mut w, |peer| peer.health = down.clone());
             w.unhealthy();
@@ -426,7 +437,7 @@ fn an_accepted_association_replaces_an_inherited_move() {
 #[test]
 fn a_silent_member_keeps_an_inherited_elastic_ip_briefly() {
     let mut w = assigned_by_c(&["b", "c", "b"], &Health::Healthy);
-    w.peer("c", |peer| peer.reachable = false);
+    w.peer("c", |peer| peer.is_reachable = false);
     w.lead(2);
     w.run(ms(1_900));
     assert_eq!(w.associations(), 0);
@@ -448,8 +459,8 @@ fn an_inherited_move_is_forgotten_after_the_read_lag() {
 #[test]
 fn an_owner_trusts_the_reads_after_its_own_cancelled_move() {
     let mut w = assigned_by_c(&["b"], &Health::Unhealthy("down".into()));
-    let resources = vec![Resource::ElasticIp(own_allocation())];
-    w.apply(Term(1), &Command::Confirm { version: w.ledger.assignment.version, resources });
+    let resources = vec![RouteResource::ElasticIp(own_allocation())];
+    w.apply(Term(1), &LedgerCommand::Confirm { version: w.ledger.assignment.version, resources });
     w.lead(2);
     w.run(secs(1));
     ["c", "b"].into_iter().for_each(|who| assign_to(&mut w, who));
@@ -460,7 +471,7 @@ fn an_owner_trusts_the_reads_after_its_own_cancelled_move() {
 #[test]
 fn an_association_never_waits_for_routes() {
     let mut w = World::with(|setup| {
-        setup.tunable.tables = (0..150).map(|number| table(&format!("rtb-{number:x}"))).collect();
+        setup.reloadable.tables = (0..150).map(|number| table(&format!("rtb-{number:x}"))).collect();
         setup.elastic_ips = vec![own_allocation()];
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
@@ -486,7 +497,7 @@ fn other_routes_do_not_prolong_an_elastic_ips_wait_for_a_read() {
         w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
         w.claimed_long_ago_by("b", 1);
         assign_to(&mut w, "b");
-        b_reports(&mut w, |peer| peer.quarantined = true);
+        b_reports(&mut w, |peer| peer.is_quarantined = true);
         w.deny.insert(table("rtb-1"));
         w.lead(2);
         w.run(ms(100) + delay);
@@ -502,15 +513,15 @@ fn other_routes_do_not_prolong_an_elastic_ips_wait_for_a_read() {
 }
 
 fn b_stalls(w: &mut World) {
-    b_reports(w, |peer| peer.reachable = false);
+    b_reports(w, |peer| peer.is_reachable = false);
     let haproxy_answers = [(name("b"), false)].into();
-    w.event(Event::Probed(ProbeView { haproxy_answers, ..w.engine.contacts.view().clone() }));
+    w.event(Event::PortsProbed(PortProbeView { haproxy_answers, ..w.engine.contacts.view().clone() }));
 }
 
 #[test]
 fn one_answered_probe_keeps_the_elastic_ip() {
-    let mut w = served_by_b(|peer| peer.reachable = false);
-    let answered = Contact { haproxy_answers: Some(true), ..Contact::default() };
+    let mut w = served_by_b(|peer| peer.is_reachable = false);
+    let answered = PeerContact { haproxy_answers: Some(true), ..PeerContact::default() };
     w.peer("c", |peer| peer.contacts = [(name("b"), answered)].into());
     b_stalls(&mut w);
     w.run(secs(5));
@@ -519,13 +530,13 @@ fn one_answered_probe_keeps_the_elastic_ip() {
 
 #[test]
 fn a_waking_host_does_not_reverse_an_association() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     w.hands.swap = false;
     b_stalls(&mut w);
     w.until(|w| !w.air.is_empty());
     b_answers(&mut w, true);
-    b_reports(&mut w, |peer| peer.quarantined = true);
-    w.finish(&Outcome::Unknown(unreachable()));
+    b_reports(&mut w, |peer| peer.is_quarantined = true);
+    w.finish(&SwapOutcome::Unknown(unreachable()));
     w.until(|w| !w.air.is_empty());
     assert_eq!(w.air[0].0.eni, eni("eni-a"));
 }
@@ -534,7 +545,7 @@ fn a_waking_host_does_not_reverse_an_association() {
 fn a_drained_owner_prefers_the_elastic_ips_server() {
     let mut w = served_by_b(|_| {});
     w.raft(|view| view.nodes.get_mut(&C).expect("a member").priority = 1_000);
-    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
@@ -544,9 +555,9 @@ fn haproxy_is_probed_only_if_nobody_hears_vipd() {
     let mut w = served_by_b(|_| {});
     assert_eq!(w.engine.probe_plan().unattended, [].into());
     w.peer("c", |peer| {
-        peer.contacts = [(name("b"), Contact { serves: Some(true), ..Contact::default() })].into()
+        peer.contacts = [(name("b"), PeerContact { serves: Some(true), ..PeerContact::default() })].into()
     });
-    b_reports(&mut w, |peer| peer.reachable = false);
+    b_reports(&mut w, |peer| peer.is_reachable = false);
     w.run(secs(1));
     assert_eq!(w.engine.probe_plan().unattended, [].into());
 }
@@ -561,7 +572,7 @@ fn only_a_host_shutdown_moves_the_elastic_ip() {
 
 #[test]
 fn a_briefly_unfit_member_keeps_its_elastic_ip() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     b_reports(&mut w, |peer| {
         (peer.ineligible, peer.private_ips) = (Some("it is starting".into()), [].into())
     });
@@ -574,12 +585,12 @@ fn a_briefly_unfit_member_keeps_its_elastic_ip() {
 /// The unanswered call may have moved the Elastic IP, so the owner associates it with b again once b has recovered.
 #[test]
 fn refusals_do_not_reassign_a_served_elastic_ip() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     w.hands.swap = false;
     b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
     w.until(|w| !w.air.is_empty());
-    b_reports(&mut w, |peer| peer.quarantined = true);
-    w.finish(&Outcome::Unknown(unreachable()));
+    b_reports(&mut w, |peer| peer.is_quarantined = true);
+    w.finish(&SwapOutcome::Unknown(unreachable()));
     let refusal = CloudError::Other {
         action: "AssociateAddress",
         code: "IncorrectState".into(),
@@ -589,20 +600,20 @@ fn refusals_do_not_reassign_a_served_elastic_ip() {
         w.until(|w| !w.air.is_empty());
         assert_eq!(w.air[0].0.eni, eni("eni-b"));
         w.run(ms(1_500));
-        assert_eq!(w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())), Some(&name("b")));
-        w.finish(&Outcome::Refused(refusal.clone()));
+        assert_eq!(w.ledger.assignee_of(&RouteResource::ElasticIp(own_allocation())), Some(&name("b")));
+        w.finish(&SwapOutcome::Refused(refusal.clone()));
     }
 }
 
 #[test]
 fn the_leadership_returns_to_the_elastic_ips_server() {
     let mut w = served_by_b(|peer| peer.port_finding = Some(PortFinding::Unconfirmed));
-    w.run(w.engine.settings.tunable.min_hold - secs(1));
+    w.run(w.engine.settings.reloadable.min_hold - secs(1));
     assert_eq!(w.transfers(), []);
     w.run(secs(2));
     assert_eq!(
         (w.associations(), w.transfers().first(), w.cause()),
-        (0, Some(&B), crate::ledger::Cause::Failback)
+        (0, Some(&B), crate::ledger::SwitchoverCause::Failback)
     );
 }
 
@@ -615,7 +626,7 @@ fn lost_ec2_access_matters_only_for_wrong_routes() {
         let (reached, wrong) =
             (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own_allocation() }, None)));
         w.peer("c", |peer| {
-            peer.reached = reached;
+            peer.ec2_reached_at = reached;
             (peer.eni, peer.private_ips) =
                 (Some(eni("eni-c")), [(own_allocation(), Ipv4Addr::new(10, 0, 3, 11))].into());
             peer.wrong_routes.extend(wrong);
@@ -627,27 +638,27 @@ fn lost_ec2_access_matters_only_for_wrong_routes() {
 
 #[test]
 fn a_rebalance_brings_the_elastic_ip_to_the_owner() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     assert_eq!(w.associations(), 0);
-    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
     w.run(ms(100));
-    assert_eq!((w.associations(), &w.answers[..]), (1, &[(RequestId(1), Ok(Answer::Kept))][..]));
+    assert_eq!((w.associations(), &w.answers[..]), (1, &[(RequestId(1), Ok(ControlResponse::Applied))][..]));
 }
 
 #[test]
 fn an_elastic_ip_leaves_a_drained_member() {
-    let mut w = served_by_b(|peer| peer.quarantined = true);
+    let mut w = served_by_b(|peer| peer.is_quarantined = true);
     assert_eq!(w.associations(), 0);
-    w.apply(Term(2), &Command::Drain { member: name("b") });
+    w.apply(Term(2), &LedgerCommand::Drain { member: name("b") });
     w.run(ms(100));
     assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }], at("eni-a"));
 }
 
 #[test]
 fn only_a_near_notice_moves_an_elastic_ip() {
-    for (kind, associations) in [(NoticeKind::ScheduledEvent, 0), (NoticeKind::SpotInterruption, 1)] {
+    for (kind, associations) in [(HostNoticeKind::ScheduledEvent, 0), (HostNoticeKind::SpotInterruption, 1)] {
         let mut w = served_by_b(|peer| peer.notice = Some(HostNotice::new(kind, None)));
-        w.run(w.engine.settings.tunable.min_hold);
+        w.run(w.engine.settings.reloadable.min_hold);
         assert_eq!(
             (w.associations(), w.transfers().is_empty()),
             (associations, associations == 1),
@@ -684,12 +695,12 @@ fn persistent_contradictions_do_not_count_as_lag() {
 const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 
 /// The faults that keep a member from adopting an Elastic IP that was moved to it by hand.
-const FAULTS: [fn(&mut Peer); 2] = [
+const FAULTS: [fn(&mut PeerReport); 2] = [
     |peer| peer.health = Health::Unhealthy("down".into()),
-    |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
+    |peer| peer.notice = Some(HostNotice::new(HostNoticeKind::SpotInterruption, None)),
 ];
 
-fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
+fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut PeerReport)) {
     w.reports("b", |peer| {
         (peer.health, peer.private_ips) = (Health::Healthy, [(own_allocation(), SECONDARY_OF_B)].into());
         change(peer);
@@ -700,7 +711,7 @@ fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
 fn zonal_at_b(failback: bool) -> World {
     let mut w = World::with(|setup| {
         super::zonal::zonal(setup);
-        (setup.elastic_ips, setup.tunable.failback) = (vec![own_allocation()], failback);
+        (setup.elastic_ips, setup.reloadable.failback) = (vec![own_allocation()], failback);
     });
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own_allocation(), "eni-b", SECONDARY_OF_B);
@@ -722,13 +733,13 @@ fn zonal_after_b(failback: bool) -> World {
     w
 }
 
-fn assignee_and_target(w: &World) -> (&str, Observed) {
-    let assignee = w.ledger.assignee_of(&Resource::ElasticIp(own_allocation())).expect("a server");
+fn assignee_and_target(w: &World) -> (&str, ObservedRoute) {
+    let assignee = w.ledger.assignee_of(&RouteResource::ElasticIp(own_allocation())).expect("a server");
     (assignee.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own_allocation() }].clone())
 }
 
 /// Associates the Elastic IP with `address` on b, as an operator might. Returns true if it stays there.
-fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -> bool {
+fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut PeerReport)) -> bool {
     zonal_b_reports(&mut w, report);
     w.run(secs(16));
     w.associate(own_allocation(), "eni-b", address);
@@ -836,7 +847,7 @@ fn an_inherited_move_stays_on_a_member_whose_vipd_restarts() {
             assign_to(&mut w, "b");
         }
         w.reports("c", |_| {});
-        zonal_b_reports(&mut w, |peer| (peer.reachable, peer.has_exited) = (false, true));
+        zonal_b_reports(&mut w, |peer| (peer.is_reachable, peer.has_exited) = (false, true));
         b_answers(&mut w, true);
         w.lead(3);
         w.acknowledge();

@@ -6,14 +6,19 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-fn app() -> Part {
-    Part::Backend("app".into())
+fn app() -> ServicePart {
+    ServicePart::Backend("app".into())
 }
 
 impl World {
     /// `has_servers` is `None` for a member that does not say.
     fn app_works_on(&mut self, who: &str, has_servers: Option<bool>) {
-        let entry = DeclaredPart { part: app(), state: PartState::Served, is_expected: true, has_servers };
+        let entry = DeclaredServicePart {
+            part: app(),
+            state: ServicePartState::Served,
+            is_expected: true,
+            has_servers,
+        };
         self.peer(who, |peer| {
             (peer.applied, peer.proxies_down, peer.declared) =
                 (u64::MAX, Some(0), [entry].into_iter().collect());
@@ -22,29 +27,32 @@ impl World {
 
     /// Shows the local backend as up, after it has turned so many clients away.
     fn shows_app(&mut self, has_servers: bool, turned_away: u64) {
-        let backends = Backends {
+        let backends = BackendStates {
             up: ["app".to_owned(), "db".to_owned()].into(),
             has_servers: [("app".to_owned(), has_servers)].into(),
-            ..Backends::default()
+            ..BackendStates::default()
         };
-        let counters =
-            [("app".to_owned(), Counters { requests: turned_away, turned_away, ..Counters::default() })];
+        let counters = [(
+            "app".to_owned(),
+            BackendCounters { requests: turned_away, turned_away, ..BackendCounters::default() },
+        )];
         let proxies_down =
-            Some(ProxiesDown { backends, counters: counters.into(), ..ProxiesDown::default() });
-        self.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+            Some(ProxyStates { backends, counters: counters.into(), ..ProxyStates::default() });
+        self.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     }
 
     fn app_is_empty_on(&mut self, who: &str) {
-        let empty = DeclaredPart::new(app(), PartState::Lacking(Lack::Empty));
+        let empty = DeclaredServicePart::new(app(), ServicePartState::Lacking(PartFault::Empty));
         self.peer(who, |peer| {
-            peer.declared = [DeclaredPart { has_servers: Some(false), ..empty.clone() }].into_iter().collect()
+            peer.declared =
+                [DeclaredServicePart { has_servers: Some(false), ..empty.clone() }].into_iter().collect()
         });
     }
 
     fn b_serves_both(&mut self) {
-        let entry = |name: &str| DeclaredPart {
+        let entry = |name: &str| DeclaredServicePart {
             has_servers: Some(true),
-            ..DeclaredPart::new(Part::Backend(name.into()), PartState::Served)
+            ..DeclaredServicePart::new(ServicePart::Backend(name.into()), ServicePartState::Served)
         };
         self.peer("b", |peer| {
             (peer.proxies_down, peer.has_server) = (Some(0), Some(true));
@@ -84,11 +92,12 @@ fn rejected_clients_move_to_a_member_with_servers() {
 fn rejected_clients_do_not_move_to_another_empty_backend() {
     let mut w = World::with_empty_app(Some(true), Some(true));
     w.app_is_empty_on("b");
-    let leaving = Peer { is_stopping: true, is_host_stopping: true, ..w.engine.peers()[&name("c")].clone() };
+    let leaving =
+        PeerReport { is_stopping: true, is_host_stopping: true, ..w.engine.peers()[&name("c")].clone() };
     w.peer("c", |peer| *peer = leaving);
     w.shows_app(false, 8);
     w.run(secs(5));
-    assert!(w.engine.fitness().is_unhealthy() && w.transfers().is_empty(), "{:?}", w.transfers());
+    assert!(w.engine.effective_health().is_unhealthy() && w.transfers().is_empty(), "{:?}", w.transfers());
 }
 
 #[test]
@@ -104,7 +113,7 @@ fn only_known_servers_make_an_empty_backend_lacking() {
 #[test]
 fn servers_on_a_drained_member_move_nobody_to_an_older_one() {
     let mut w = World::with_empty_app(None, Some(true));
-    w.order(1, Directive::Drain(name("c")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
     w.run(ms(100));
     w.shows_app(false, 8);
     w.run(secs(5));
@@ -117,9 +126,9 @@ fn an_empty_backend_stays_down_until_it_has_a_server() {
     w.shows_app(false, 8);
     w.run(secs(30));
     w.shows_app(false, 0);
-    assert_eq!(w.engine.fitness(), Health::Unhealthy("backend app has no server configured".into()));
+    assert_eq!(w.engine.effective_health(), Health::Unhealthy("backend app has no server configured".into()));
     w.shows_app(true, 0);
-    assert_eq!(w.engine.fitness(), Health::Healthy);
+    assert_eq!(w.engine.effective_health(), Health::Healthy);
 }
 
 #[test]
@@ -133,34 +142,34 @@ fn an_old_rejection_moves_nobody() {
 }
 
 /// The local `app` has just turned a client away. Both required backends work on b.
-fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxiesDown)) -> World {
+fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxyStates)) -> World {
     let mut w = World::with(|setup| setup.elastic_ips = vec![table("eipalloc-1")]);
     w.event(Event::PrivateIps(Ok(vec![[10, 0, 1, 11].into()])));
     w.checks_every(&[("db", 2)]);
     w.follow(1, Some(B));
     w.shows_app(false, 7);
     w.shows_app(false, 8);
-    let mut checkup = w.engine.checkup().clone();
+    let mut checkup = w.engine.health_summary().clone();
     checkup.proxies_down.iter_mut().for_each(&change);
     w.event(Event::Health(checkup));
     w.b_serves_both();
     w
 }
 
-fn fail_db(down: &mut ProxiesDown) {
+fn fail_db(down: &mut ProxyStates) {
     down.backends.down.extend(down.backends.up.take("db"));
 }
 
 #[test]
 fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
     let idle_backend_is_down =
-        |down: &mut ProxiesDown| (down.is_total, down.backends.has_server) = (true, Some(false));
-    for change in [|_: &mut ProxiesDown| {}, idle_backend_is_down] {
+        |down: &mut ProxyStates| (down.is_total, down.backends.has_server) = (true, Some(false));
+    for change in [|_: &mut ProxyStates| {}, idle_backend_is_down] {
         let mut w = emptied_beside_an_elastic_ip(change);
         w.run(ms(29_900));
-        assert_eq!(w.engine.fitness(), Health::Healthy);
+        assert_eq!(w.engine.effective_health(), Health::Healthy);
         w.run(ms(200));
-        assert!(w.engine.fitness().is_unhealthy());
+        assert!(w.engine.effective_health().is_unhealthy());
     }
 }
 
@@ -173,12 +182,12 @@ fn is_wait_over_after_a_gap(servers: &[&str], waited: Duration, gap: Duration) -
     w.run(waited);
     w.b_serves_both();
     let report = w.engine.peers()[&name("b")].clone();
-    w.event(Event::Peer(name("b"), Peer { reachable: false, has_exited: true, ..report }));
+    w.event(Event::PeerReported(name("b"), PeerReport { is_reachable: false, has_exited: true, ..report }));
     w.run(gap);
-    assert_eq!(w.engine.fitness(), Health::Healthy, "no other member is known to serve more");
+    assert_eq!(w.engine.effective_health(), Health::Healthy, "no other member is known to serve more");
     w.b_serves_both();
     w.run(secs(31).saturating_sub(waited + gap));
-    w.engine.fitness().is_unhealthy()
+    w.engine.effective_health().is_unhealthy()
 }
 
 #[test]
@@ -197,23 +206,26 @@ fn a_gap_restarts_the_wait_if_long_or_on_a_standby() {
 
 #[test]
 fn a_failure_beside_an_empty_backend_has_its_own_wait() {
-    let disable_frontends = |down: &mut ProxiesDown| down.is_total = true;
-    let lose_the_last_backend_in_use = |down: &mut ProxiesDown| {
+    let disable_frontends = |down: &mut ProxyStates| down.is_total = true;
+    let lose_the_last_backend_in_use = |down: &mut ProxyStates| {
         (down.is_total, down.backends.has_server) = (true, Some(false));
-        down.counters.insert("blog".into(), Counters { requests: 1, turned_away: 1, ..Counters::default() });
+        down.counters.insert(
+            "blog".into(),
+            BackendCounters { requests: 1, turned_away: 1, ..BackendCounters::default() },
+        );
     };
     for fail in [fail_db, disable_frontends, lose_the_last_backend_in_use] {
         let mut w = emptied_beside_an_elastic_ip(|down| {
-            down.counters.insert("blog".into(), Counters::default());
+            down.counters.insert("blog".into(), BackendCounters::default());
         });
         w.run(secs(10));
-        let mut checkup = w.engine.checkup().clone();
+        let mut checkup = w.engine.health_summary().clone();
         checkup.proxies_down.iter_mut().for_each(fail);
         w.event(Event::Health(checkup));
         w.run(ms(2_900));
-        assert_eq!(w.engine.fitness(), Health::Healthy);
+        assert_eq!(w.engine.effective_health(), Health::Healthy);
         w.run(ms(200));
-        assert!(w.engine.fitness().is_unhealthy());
+        assert!(w.engine.effective_health().is_unhealthy());
     }
 }
 
@@ -222,7 +234,7 @@ fn a_member_without_a_working_haproxy_vouches_for_no_servers() {
     for health in [Health::Unhealthy("down".into()), Health::Absent("no socket".into())] {
         let mut w = World::with_empty_app(Some(false), Some(true));
         assert!(w.gate().contains("lacks backend app"), "{}", w.gate());
-        let report = Peer { health, ..w.engine.peers()[&name("c")].clone() };
+        let report = PeerReport { health, ..w.engine.peers()[&name("c")].clone() };
         w.peer("c", |peer| *peer = report);
         assert_eq!(w.gate(), "");
     }
@@ -231,7 +243,7 @@ fn a_member_without_a_working_haproxy_vouches_for_no_servers() {
 #[test]
 fn a_silent_member_vouches_for_its_servers_through_a_restart() {
     let mut w = World::with_empty_app(Some(false), Some(true));
-    let report = Peer { reachable: false, ..w.engine.peers()[&name("c")].clone() };
+    let report = PeerReport { is_reachable: false, ..w.engine.peers()[&name("c")].clone() };
     w.peer("c", |peer| *peer = report);
     for (wait, is_lacking) in [(34, true), (2, false)] {
         w.run(secs(wait));

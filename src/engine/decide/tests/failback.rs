@@ -2,17 +2,17 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
 use vipd_model::*;
 
-fn silent(peer: &mut Peer) {
-    peer.reachable = false;
+fn silent(peer: &mut PeerReport) {
+    peer.is_reachable = false;
 }
 
 /// Returns this member 20 s after a failover from b, with failback on. b has the higher priority and has just returned.
 fn b_is_better() -> World {
     let mut w = World::failed_over_with(|s| {
-        s.tunable.failback = true;
+        s.reloadable.failback = true;
         s.members[1].priority = 200;
     });
     w.peer("b", silent);
@@ -26,17 +26,17 @@ fn b_is_better() -> World {
 fn the_vip_returns_after_min_hold() {
     let mut w = b_is_better();
     w.run(ms(9000));
-    let waits = w.engine.waits(w.now).expect("a waiting move");
+    let waits = w.engine.delayed_move(w.now).expect("a waiting move");
     assert_eq!((&waits.to, waits.reason.as_str()), (&name("b"), "failback: b has priority 200, a has 100"));
-    assert!((ms(980)..=ms(1000)).contains(&waits.left), "{waits:?}");
+    assert!((ms(980)..=ms(1000)).contains(&waits.remaining), "{waits:?}");
     w.run(ms(990));
     assert!(w.open() && w.transfers().is_empty());
     w.run(ms(50));
     assert_eq!(w.transfers(), [B]);
-    assert_eq!(w.engine.waits(w.now), None, "the wait is over");
+    assert_eq!(w.engine.delayed_move(w.now), None, "the wait is over");
     let handover = w.ledger.handover.as_ref().expect("recorded");
     assert_eq!(handover.reason, "failback: b has priority 200, a has 100");
-    assert_eq!(w.cause(), Cause::Failback);
+    assert_eq!(w.cause(), SwitchoverCause::Failback);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_flapping_drawback_restarts_the_wait() {
 #[test]
 fn a_new_owner_stays_for_min_hold() {
     let mut w = World::failed_over_with(|s| {
-        s.tunable.failback = true;
+        s.reloadable.failback = true;
         s.members[1].priority = 200;
     });
     let since = w.now;
@@ -84,19 +84,19 @@ fn any_obstacle_prevents_a_failback() {
         ("not known to be healthy", |w| drop(w.peer("b", |p| p.health = Health::Unknown("?".into())))),
         ("ineligible", |w| drop(w.peer("b", |p| p.ineligible = Some("no route access".into())))),
         ("lags", |w| drop(w.raft(|v| v.last_index = 1000))),
-        ("drained", |w| drop(w.apply(Term(2), &Command::Drain { member: name("b") }))),
-        ("paused", |w| drop(w.apply(Term(2), &Command::Pause { at: WallMs(1) }))),
+        ("drained", |w| drop(w.apply(Term(2), &LedgerCommand::Drain { member: name("b") }))),
+        ("paused", |w| drop(w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) }))),
         ("no majority", |w| w.hands.acknowledge = false),
     ];
     for (case, change) in cases {
         let mut w = b_is_better();
         change(&mut w);
         w.run(secs(60));
-        assert!(w.transfers().is_empty() && w.engine.waits(w.now).is_none(), "{case}");
+        assert!(w.transfers().is_empty() && w.engine.delayed_move(w.now).is_none(), "{case}");
     }
     for (case, failback, priority) in [("off", false, 200), ("equal", true, 100)] {
         let mut w = World::steady_with(|s| {
-            s.tunable.failback = failback;
+            s.reloadable.failback = failback;
             s.members[1].priority = priority;
         });
         w.run(secs(60));
@@ -107,8 +107,8 @@ fn any_obstacle_prevents_a_failback() {
 #[test]
 fn a_failback_follows_a_resume_or_undrain_at_once() {
     for (order, end) in [
-        (Command::Pause { at: WallMs(1) }, Command::Resume),
-        (Command::Drain { member: name("b") }, Command::Undrain { member: name("b") }),
+        (LedgerCommand::Pause { at: WallMs(1) }, LedgerCommand::Resume),
+        (LedgerCommand::Drain { member: name("b") }, LedgerCommand::Undrain { member: name("b") }),
     ] {
         let mut w = b_is_better();
         w.apply(Term(2), &order);
@@ -150,7 +150,8 @@ fn an_unhealthy_owner_skips_the_wait() {
 #[test]
 fn a_denied_member_gets_no_failback() {
     let mut w = b_is_better();
-    let denied = |p: &mut Peer| p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+    let denied =
+        |p: &mut PeerReport| p.denied_resources = [(table("rtb-2"), "not allowed".to_owned())].into();
     w.peer("b", denied);
     w.run(secs(60));
     assert!(w.open() && w.transfers().is_empty());
@@ -189,11 +190,11 @@ fn each_failed_failback_doubles_the_wait() {
 fn a_failed_failback_delays_no_other_member() {
     let mut w = b_is_better();
     w.peer("b", |p| p.applied = u64::MAX);
-    let failback = Command::Handover {
+    let failback = LedgerCommand::Handover {
         from: name("a"),
         to: name("c"),
         term: Term(2),
-        reason: Cause::Failback.words(&name("a"), "why"),
+        reason: SwitchoverCause::Failback.sentence(&name("a"), "why"),
         cause: None,
         at: w.wall(),
     };
@@ -220,20 +221,20 @@ fn an_operators_move_delays_no_failback() {
 #[test]
 fn a_slow_disk_prevents_a_failback() {
     let mut w = b_is_better();
-    w.peer("b", |p| p.disk = Some(DiskProblem::Slow(ms(700))));
+    w.peer("b", |p| p.disk_problem = Some(DiskProblem::Slow(ms(700))));
     w.run(secs(60));
     assert!(w.transfers().is_empty());
 }
 
 /// Returns this member just after it has won the election that b's handover meant for c.
-fn elected_instead(reason: Cause) -> World {
+fn elected_instead(reason: SwitchoverCause) -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.peer("b", |p| p.has_addresses = true);
-    let reason = reason.words(&name("b"), "why");
+    let reason = reason.sentence(&name("b"), "why");
     w.apply(
         Term(1),
-        &Command::Handover {
+        &LedgerCommand::Handover {
             from: name("b"),
             to: name("c"),
             term: Term(1),
@@ -248,7 +249,7 @@ fn elected_instead(reason: Cause) -> World {
 
 #[test]
 fn a_failed_handover_returns_to_the_owner_once() {
-    let mut w = elected_instead(Cause::Failback);
+    let mut w = elected_instead(SwitchoverCause::Failback);
     w.acknowledge_by(B);
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
     w.lead(3);
@@ -258,9 +259,9 @@ fn a_failed_handover_returns_to_the_owner_once() {
 /// The owner is silent in the first case, and stopping in the second.
 #[test]
 fn a_failed_handover_skips_a_departed_owner() {
-    let mut w = elected_instead(Cause::Failback);
+    let mut w = elected_instead(SwitchoverCause::Failback);
     w.acknowledge_by(C);
     w.jump(w.settings.election_max);
     assert_eq!((w.claims(), w.transfers()), (1, vec![]));
-    assert_eq!(elected_instead(Cause::Stop).claims(), 1);
+    assert_eq!(elected_instead(SwitchoverCause::Stop).claims(), 1);
 }

@@ -66,7 +66,7 @@ fn a_suspended_owner_wakes_with_a_closed_gate() {
 
 #[test]
 fn losing_the_leadership_closes_the_gate() {
-    for role in [Role::Learner, Role::Follower, Role::Candidate] {
+    for role in [RaftRole::Learner, RaftRole::Follower, RaftRole::Candidate] {
         let mut w = World::failed_over();
         let effects = w.raft(|v| v.role = role);
         assert_eq!(effects.first(), Some(&Effect::Gate(None)));
@@ -86,7 +86,7 @@ fn a_lease_ends_with_its_term() {
 fn a_joint_membership_needs_both_quorums() {
     let mut w = claimed();
     w.acknowledge();
-    w.raft(|v| v.configs.push([ME, C, Incarnation(4)].into()));
+    w.raft(|v| v.voter_sets.push([ME, C, Incarnation(4)].into()));
     assert!(!w.open(), "b is not in the new set");
     acknowledge_in_term(&mut w, C, 1);
     assert!(w.open());
@@ -105,9 +105,9 @@ fn a_swap_continues_under_a_renewed_permit() {
     assert!(gate.check(&first, w.now).is_err(), "closed at first");
     gate.set(w.gate);
     assert_eq!(gate.check(&first, w.now), Ok(()));
-    assert_eq!(gate.check(&first, renewed.deadline()), Err(Fenced::LeaseOver));
+    assert_eq!(gate.check(&first, renewed.deadline()), Err(FencingReason::LeaseOver));
     let other = Permit::for_tests(Term(2), Epoch(9), Time::MAX);
-    assert_eq!(gate.check(&other, w.now), Err(Fenced::Superseded));
+    assert_eq!(gate.check(&other, w.now), Err(FencingReason::Superseded));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn fault_24_a_suspension_closes_the_gate() {
     let slept = w.now + secs(30);
     assert_eq!(held.check(&open, w.now), Ok(()));
     // The thread that sends the request body wakes first, before the engine has stepped.
-    assert_eq!(held.check(&open, slept), Err(Fenced::LeaseOver));
+    assert_eq!(held.check(&open, slept), Err(FencingReason::LeaseOver));
     w.now = slept;
     let effects = w.tick();
     assert_eq!(effects.first(), Some(&Effect::Gate(None)));

@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::route::{CloudError, Outcome, Verb};
+use vipd_model::route::{CloudError, SwapAction, SwapOutcome};
 use vipd_model::*;
 
 #[test]
@@ -62,7 +62,7 @@ fn swaps_wait_a_second_for_the_address() {
             w.acknowledge();
             w.apply_all();
             assert!(w.open() && w.air.is_empty());
-            assert_eq!(w.claim().kind == crate::ledger::Kind::Switchover, is_planned);
+            assert_eq!(w.claim().kind == crate::ledger::MoveKind::Switchover, is_planned);
             w
         };
         let mut w = start();
@@ -93,7 +93,7 @@ fn swaps_wait_indefinitely_for_a_permit() {
 fn swaps_follow_ec2s_rate_limit() {
     let names: Vec<String> = (0..60).map(|i| format!("rtb-{i:02}")).collect();
     let mut w = World::failed_over_with(|s| {
-        s.tunable.tables = names.iter().map(|t| table(t)).collect();
+        s.reloadable.tables = names.iter().map(|t| table(t)).collect();
     });
     let first: Vec<_> = w.air.iter().map(|(s, _)| s.route.id()).collect();
     assert_eq!(first, names.iter().take(50).collect::<Vec<_>>());
@@ -110,18 +110,18 @@ fn swaps_follow_ec2s_rate_limit() {
 #[test]
 fn a_missing_route_is_created_if_allowed() {
     let first = |create_missing| {
-        let mut w = World::with(|s| s.tunable.create_missing = create_missing);
-        w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
+        let mut w = World::with(|s| s.reloadable.create_missing = create_missing);
+        w.cloud.routes.insert(route("rtb-1"), ObservedRoute::Missing);
         w.run(secs(21));
         w.claimed_by("b", 1, &[]);
         w.lead(2);
         w.acknowledge();
         w.apply_all();
         w.put_addresses();
-        w.air.first().expect("a swap").0.verb
+        w.air.first().expect("a swap").0.action
     };
-    assert_eq!(first(true), Verb::Create);
-    assert_eq!(first(false), Verb::Replace, "EC2 will say what is wrong");
+    assert_eq!(first(true), SwapAction::Create);
+    assert_eq!(first(false), SwapAction::Replace, "EC2 will say what is wrong");
 }
 
 /// The route was created or deleted after the last read.
@@ -131,9 +131,9 @@ fn a_swap_with_an_outdated_verb_is_corrected() {
     let exists = CloudError::Other { action, code: "RouteAlreadyExists".into(), message: message.clone() };
     let is_missing = CloudError::NotFound { action, code: "InvalidParameterValue".into(), message };
     for (read, now, error) in
-        [(Observed::Missing, at("eni-b"), exists), (at("eni-b"), Observed::Missing, is_missing)]
+        [(ObservedRoute::Missing, at("eni-b"), exists), (at("eni-b"), ObservedRoute::Missing, is_missing)]
     {
-        let mut w = World::with(|s| s.tunable.create_missing = true);
+        let mut w = World::with(|s| s.reloadable.create_missing = true);
         w.cloud.routes.values_mut().for_each(|route| *route = read.clone());
         w.run(secs(21));
         w.claimed_by("b", 1, &[]);
@@ -143,7 +143,7 @@ fn a_swap_with_an_outdated_verb_is_corrected() {
         w.apply_all();
         w.put_addresses();
         assert_eq!(w.air.len(), 2);
-        w.finish(&Outcome::Refused(error));
+        w.finish(&SwapOutcome::Refused(error));
         w.run(ms(100));
         assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")), "{read:?}, then {now:?}");
     }
@@ -157,7 +157,7 @@ fn outcomes_of_other_claims_are_ignored() {
         w.event(Event::Swapped {
             swap: swap.clone(),
             epoch: Epoch(epoch),
-            outcome: Outcome::Refused(timeout()),
+            outcome: SwapOutcome::Refused(timeout()),
         });
     }
     assert_eq!(w.engine.route_error(&swap.route), None);
@@ -173,7 +173,7 @@ fn a_fenced_swap_is_retried() {
     let mut w = World::failed_over();
     let before = w.gate;
     w.jump(ms(300));
-    w.finish(&Outcome::Fenced(Fenced::LeaseOver));
+    w.finish(&SwapOutcome::Fenced(FencingReason::LeaseOver));
     assert_eq!(w.engine.route_error(&route("rtb-1")).expect("an error").reason, "the lease has expired");
     w.forget();
     w.run(secs(3));

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Kind, MOVES_KEPT};
+use crate::ledger::{MOVES_KEPT, MoveKind};
 use vipd_model::*;
 
 pub(super) const LIMIT: Duration = Duration::from_mins(10);
 
-pub(super) fn has_relay(peer: &mut Peer) {
+pub(super) fn has_relay(peer: &mut PeerReport) {
     peer.has_addresses = true;
     peer.relay = Some(RelayReport::default());
 }
@@ -45,10 +45,12 @@ impl World {
     /// have the address.
     pub(super) fn relay_finds(&mut self, change: impl FnOnce(&mut RelayView)) {
         self.jump(ms(1));
-        let state = Some(HostState { has_address: true, has_traffic: false, ..HostState::default() });
-        let probed = Probed { asked: self.now, heard: self.now, state, misses: 0 };
+        let state =
+            Some(ProbedHostState { has_address: true, has_traffic: false, ..ProbedHostState::default() });
+        let probed = TunnelProbeResult { sent_at: self.now, heard_at: self.now, state, misses: 0 };
         let probed = [(name("b"), probed), (name("c"), probed)].into();
-        let mut view = RelayView { probed, connections: Some((self.now, 5)), ..RelayView::default() };
+        let mut view =
+            RelayView { tunnel_probes: probed, connections: Some((self.now, 5)), ..RelayView::default() };
         change(&mut view);
         self.event(Event::Relay(view));
     }
@@ -58,22 +60,25 @@ impl World {
     }
 
     pub(super) fn haproxy_freezes(&mut self) -> Vec<Effect> {
-        self.event(Event::Health(Checkup { is_frozen: true, ..Health::Unhealthy("down".into()).into() }))
+        self.event(Event::Health(HealthSummary {
+            is_frozen: true,
+            ..Health::Unhealthy("down".into()).into()
+        }))
     }
 
     fn reported_connections(&self) -> Option<u64> {
-        self.engine.relay_report(self.now).map(|report| report.open)
+        self.engine.relay_report(self.now).map(|report| report.open_connections)
     }
 
     /// Makes a planned move from this member to b, with five connections open here.
     pub(super) fn moves_to_b(&mut self) {
-        self.ask(1, Some("b"), TransferMode::Do);
+        self.ask(1, Some("b"), TransferMode::Execute);
         self.apply_all();
         assert_eq!(self.transfers(), [B]);
         let term = self.view.term.0 + 1;
         self.follow(term, Some(B));
         self.claimed_by("b", term, &[]);
-        assert_eq!(self.claim().kind, Kind::Switchover);
+        assert_eq!(self.claim().kind, MoveKind::Switchover);
         self.routes_lead_to("eni-b");
         self.end_move(true);
         self.relay_counts(5);
@@ -101,8 +106,8 @@ impl World {
 /// Alters the relay's view so that `who` has not answered probes for `silence`.
 pub(super) fn silent(who: &str, silence: Duration) -> impl FnOnce(&mut RelayView) {
     move |view| {
-        let probed = view.probed.get_mut(&name(who)).unwrap();
-        (probed.heard, probed.misses) = (probed.asked.before(silence), silence.as_secs() as u32);
+        let probed = view.tunnel_probes.get_mut(&name(who)).unwrap();
+        (probed.heard_at, probed.misses) = (probed.sent_at.before(silence), silence.as_secs() as u32);
     }
 }
 
@@ -146,12 +151,12 @@ fn a_move_predicts_connection_resets() {
         let limit = if why.starts_with("relay.limit_s") { Duration::ZERO } else { LIMIT };
         let mut w = owner_with(|s| s.relay_limit = limit);
         change(&mut w);
-        assert_eq!(w.engine.resets_connections(&name("b")).as_deref(), Some(why));
+        assert_eq!(w.engine.why_move_resets_connections(&name("b")).as_deref(), Some(why));
     }
     let mut w = owner();
-    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
     w.apply_all();
-    assert_eq!(w.engine.resets_connections(&name("b")), None, "a drained owner keeps them");
+    assert_eq!(w.engine.why_move_resets_connections(&name("b")), None, "a drained owner keeps them");
 }
 
 /// The kernel needs the address to send the resets at vipd's limit.
@@ -160,7 +165,7 @@ fn fault_23_the_address_outlasts_the_limit_on_a_fast_clock() {
     let w = World::former_owner();
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
     let lasts = limit.div_f64(1.083_333);
-    assert!(lasts > LIMIT && lasts <= LIMIT + timing::CLOSE_WAIT + ms(1), "{limit:?}");
+    assert!(lasts > LIMIT && lasts <= LIMIT + timing::CONNECTION_CLOSE_WAIT + ms(1), "{limit:?}");
 }
 
 /// The member becomes the owner again while its address is being removed.
@@ -178,19 +183,19 @@ fn a_returning_owner_takes_no_connection_during_a_removal() {
     w.change_addresses();
     assert_eq!(w.relay_plan().claim, None, "the address is gone");
     w.change_addresses();
-    assert_eq!(w.relay_plan().directions.new, Some(name("a")));
+    assert_eq!(w.relay_plan().directions.new_connections_to, Some(name("a")));
 }
 
 #[test]
 fn the_address_stays_until_connections_end() {
     let mut w = World::former_owner();
-    assert_eq!(w.relay_plan().sockets, Sockets::Count);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Count);
     w.run_by(secs(300), ms(100));
     assert_eq!(w.reported_connections(), Some(5));
     w.relay_counts(0);
     w.run(ms(50));
     assert!(w.present.is_empty());
-    assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(0), Sockets::Ignore));
+    assert_eq!((w.reported_connections(), w.relay_plan().socket_action), (Some(0), SocketAction::Ignore));
 }
 
 #[test]
@@ -228,7 +233,7 @@ fn connections_outlast_a_brief_stall() {
     for _ in 0..3 {
         w.haproxy_freezes();
         w.run(ms(1_400));
-        assert_eq!((w.reported_connections(), w.relay_plan().sockets), (Some(5), Sockets::Count));
+        assert_eq!((w.reported_connections(), w.relay_plan().socket_action), (Some(5), SocketAction::Count));
         w.event(Event::Health(Health::Healthy.into()));
         w.run(ms(100));
     }
@@ -254,9 +259,9 @@ fn a_frozen_haproxys_connections_are_closed() {
     w.claimed_by("b", 3, &[]);
     w.relay_counts(5);
     w.run(secs(2));
-    assert_eq!((w.relay_plan().sockets, w.present.len()), (Sockets::Close, 1));
+    assert_eq!((w.relay_plan().socket_action, w.present.len()), (SocketAction::Close, 1));
     w.relay_counts(0);
-    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
 }
 
 #[test]
@@ -273,9 +278,9 @@ fn a_brief_freeze_keeps_the_address() {
 fn closing_connections_ends_after_the_limit() {
     let mut w = World::former_owner();
     w.run(LIMIT);
-    assert_eq!(w.relay_plan().sockets, Sockets::Close);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Close);
     w.run(secs(120));
-    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
 }
 
 #[test]
@@ -283,7 +288,7 @@ fn a_plain_follower_closes_no_connection() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);
     w.claimed_by("b", 1, &[]);
     w.relay_counts(5);
-    assert_eq!(w.relay_plan().sockets, Sockets::Ignore);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
 }
 
 #[test]
@@ -309,20 +314,20 @@ fn route_lag_ends_with_the_last_packet() {
     w.moves_to_b();
     assert_eq!(w.engine.report(w.now).forwarding.route_lag, None, "no packet has entered here");
     w.run(secs(5));
-    w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(confirmed + secs(4)), true));
-    w.relay_finds(|view| view.entered = Some(confirmed + secs(4)));
+    w.relay_finds(|view| (view.last_packet_at, view.has_traffic) = (Some(confirmed + secs(4)), true));
+    w.relay_finds(|view| view.last_packet_at = Some(confirmed + secs(4)));
     assert_eq!(w.engine.report(w.now).forwarding.route_lag, Some(secs(4)));
-    assert_eq!(w.stories(|notice| *notice == Notice::TrafficEnded { lag: secs(4) }), 1);
+    assert_eq!(w.stories(|notice| *notice == LogNotice::TrafficEnded { lag: secs(4) }), 1);
     w.run_by(secs(200), ms(100));
     let now = w.now;
-    w.relay_finds(|view| (view.entered, view.has_traffic) = (Some(now), true));
-    w.relay_finds(|view| view.entered = Some(now));
+    w.relay_finds(|view| (view.last_packet_at, view.has_traffic) = (Some(now), true));
+    w.relay_finds(|view| view.last_packet_at = Some(now));
     assert_eq!(
         w.engine.report(w.now).forwarding.route_lag,
         Some(secs(4)),
         "such late traffic comes from a manual route change"
     );
-    assert_eq!(w.stories(|notice| matches!(notice, Notice::TrafficEnded { .. })), 1);
+    assert_eq!(w.stories(|notice| matches!(notice, LogNotice::TrafficEnded { .. })), 1);
 }
 
 #[test]
@@ -332,7 +337,7 @@ fn the_limit_removes_the_address_despite_connections() {
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(4), ms(100));
     assert!(w.present.is_empty());
-    assert_eq!(w.relay_plan().sockets, Sockets::Close);
+    assert_eq!(w.relay_plan().socket_action, SocketAction::Close);
 }
 
 /// The ledger keeps only the last 256 moves, so this member's own move drops out of it.
@@ -356,7 +361,7 @@ fn a_former_owner_outlasts_the_move_history() {
 #[test]
 fn a_routed_address_gets_no_limit() {
     let mut w = owner();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.apply_all();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
@@ -372,7 +377,7 @@ fn a_deposed_owner_serves_its_connections_too() {
     let mut w = owner();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    assert_eq!(w.claim().kind, Kind::Failover);
+    assert_eq!(w.claim().kind, MoveKind::Failover);
     w.routes_lead_to("eni-b");
     w.end_move(true);
     w.relay_counts(5);
@@ -392,7 +397,7 @@ fn an_unfit_former_owner_releases_its_address() {
             w.peer("b", |p| p.relay = Some(report));
         },
         |w| drop(w.peer("b", |p| p.relay = None)),
-        |w| drop(w.raft(|v| v.removed = Some(99))),
+        |w| drop(w.raft(|v| v.removal_index = Some(99))),
     ];
     for change in cases {
         let mut w = World::former_owner();
@@ -501,7 +506,7 @@ fn a_restart_does_not_extend_the_limit() {
     w.run_by(secs(190), ms(100));
     assert_eq!(w.present.len(), 1);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= timing::on_slewed_clock(secs(200) + timing::CLOSE_WAIT), "{limit:?}");
+    assert!(limit <= timing::on_slewed_clock(secs(200) + timing::CONNECTION_CLOSE_WAIT), "{limit:?}");
     w.run_by(secs(15), ms(100));
     assert!(w.present.is_empty());
 }
@@ -511,7 +516,7 @@ fn a_restart_does_not_extend_the_limit() {
 fn the_limit_ignores_wall_clocks() {
     let limit = secs(60);
     let mut w = owner_with(|s| s.relay_limit = limit);
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.apply_all();
     let term = w.view.term.0 + 1;
     w.follow(term, Some(B));
@@ -530,14 +535,14 @@ fn vipd_may_exit_once_the_address_is_limited() {
     let mut w = owner();
     w.moves_to_b();
     w.run(ms(500));
-    assert!(!w.engine.may_end_with_address(w.now), "packets may still be on their way here");
+    assert!(!w.engine.may_exit_with_address(w.now), "packets may still be on their way here");
     w.run(ms(530));
-    assert!(w.engine.may_end_with_address(w.now));
+    assert!(w.engine.may_exit_with_address(w.now));
 
     let mut w = owner_with(|s| s.address_lifetime = Some(secs(3)));
     w.moves_to_b();
     w.run(secs(2));
-    assert!(w.engine.may_end_with_address(w.now) && limits(&w).is_empty(), "it has a shorter lifetime");
+    assert!(w.engine.may_exit_with_address(w.now) && limits(&w).is_empty(), "it has a shorter lifetime");
 }
 
 #[test]

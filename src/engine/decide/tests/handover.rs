@@ -5,20 +5,20 @@ use std::assert_matches;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
-use vipd_model::route::Outcome;
+use crate::ledger::LedgerCommand;
+use vipd_model::route::SwapOutcome;
 use vipd_model::*;
 
-fn answer(w: &World) -> &Result<Answer, Refusal> {
+fn answer(w: &World) -> &Result<ControlResponse, RequestRefusal> {
     &w.answers.last().expect("an answer").1
 }
 
-fn unhealthy(peer: &mut Peer) {
+fn unhealthy(peer: &mut PeerReport) {
     peer.health = Health::Unhealthy("down".into());
 }
 
-fn cut_off(peer: &mut Peer) {
-    peer.cut_off = Some("no way".into());
+fn cut_off(peer: &mut PeerReport) {
+    peer.ec2_problem = Some("no way".into());
 }
 
 const CUT_OFF: &str = "does not reach EC2, and could not change a route: no way";
@@ -26,7 +26,7 @@ const CUT_OFF: &str = "does not reach EC2, and could not change a route: no way"
 /// Returns an owner that has just started the leadership transfer to b, on request.
 fn triggered() -> World {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
     w
@@ -41,9 +41,9 @@ fn taken_over_by(who: &str, id: Incarnation) -> World {
 }
 
 /// Returns the cases in which a transfer is refused: the world, the requested target, and the expected refusal.
-fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
+fn refusals() -> Vec<(World, Option<&'static str>, RequestRefusal)> {
     let b = || name("b");
-    let with_peer = |change: fn(&mut Peer)| {
+    let with_peer = |change: fn(&mut PeerReport)| {
         let mut w = World::steady();
         w.peer("b", change);
         w
@@ -56,7 +56,7 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
     lags.raft(|v| v.last_index = 165);
     lags.peer("b", |p| p.applied = 100);
     let mut removed = World::steady();
-    removed.raft(|v| v.configs = vec![[ME, C].into()]);
+    removed.raft(|v| v.voter_sets = vec![[ME, C].into()]);
     removed.event(Event::Acknowledged { from: C, term: Term(2), sent: removed.now, granted: ms(200) });
     let mut no_quorum = World::steady();
     no_quorum.hands.acknowledge = false;
@@ -68,33 +68,35 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
     nobody_reaches.peer("b", cut_off);
     nobody_reaches.peer("c", cut_off);
     vec![
-        (follower, Some("b"), Refusal::NotLeader),
-        (no_claim, Some("b"), Refusal::NoClaim),
-        (triggered_alone(), Some("b"), Refusal::NoClaim),
-        (no_quorum, Some("b"), Refusal::NoQuorum),
-        (World::steady(), Some("x"), Refusal::Unknown(name("x"))),
-        (World::steady(), Some("a"), Refusal::Itself(name("a"))),
-        (World::steady_with(|s| s.members[1].witness = true), Some("b"), Refusal::Witness(b())),
-        (removed, Some("b"), Refusal::NotVoter(b())),
-        (with_peer(|p| p.reachable = false), Some("b"), Refusal::Unreachable(b())),
-        (with_peer(unhealthy), Some("b"), Refusal::Unhealthy(b(), "down".into())),
+        (follower, Some("b"), RequestRefusal::NotLeader),
+        (no_claim, Some("b"), RequestRefusal::NoClaim),
+        (triggered_alone(), Some("b"), RequestRefusal::NoClaim),
+        (no_quorum, Some("b"), RequestRefusal::NoQuorum),
+        (World::steady(), Some("x"), RequestRefusal::UnknownMember(name("x"))),
+        (World::steady(), Some("a"), RequestRefusal::AlreadyOwner(name("a"))),
+        (World::steady_with(|s| s.members[1].witness = true), Some("b"), RequestRefusal::Witness(b())),
+        (removed, Some("b"), RequestRefusal::NotVoter(b())),
+        (with_peer(|p| p.is_reachable = false), Some("b"), RequestRefusal::Unreachable(b())),
+        (with_peer(unhealthy), Some("b"), RequestRefusal::Unhealthy(b(), "down".into())),
         (
             with_peer(|p| p.ineligible = Some("drained".into())),
             Some("b"),
-            Refusal::Ineligible(b(), "drained".into()),
+            RequestRefusal::Ineligible(b(), "drained".into()),
         ),
-        (lags, Some("b"), Refusal::Lagging(b(), 65)),
-        (with_peer(cut_off), Some("b"), Refusal::CutOff(b(), "no way".into())),
-        (nobody_reaches, None, Refusal::Nobody(format!("b {CUT_OFF}; c {CUT_OFF}"))),
-        (with_peer(|p| p.quarantined = true), Some("b"), Refusal::Quarantined(b())),
-        (drained(&["b"]), Some("b"), Refusal::Drained(b())),
-        (drained(&["b", "c"]), None, Refusal::Nobody("b is drained; c is drained".into())),
-        (paused(), Some("b"), Refusal::Paused),
-        (paused(), None, Refusal::Paused),
+        (lags, Some("b"), RequestRefusal::Lagging(b(), 65)),
+        (with_peer(cut_off), Some("b"), RequestRefusal::Ec2Unreachable(b(), "no way".into())),
+        (nobody_reaches, None, RequestRefusal::NoEligibleMember(format!("b {CUT_OFF}; c {CUT_OFF}"))),
+        (with_peer(|p| p.is_quarantined = true), Some("b"), RequestRefusal::Quarantined(b())),
+        (drained(&["b"]), Some("b"), RequestRefusal::Drained(b())),
+        (drained(&["b", "c"]), None, RequestRefusal::NoEligibleMember("b is drained; c is drained".into())),
+        (paused(), Some("b"), RequestRefusal::Paused),
+        (paused(), None, RequestRefusal::Paused),
         (
             nobody,
             None,
-            Refusal::Nobody("b is unhealthy: down; c is not allowed to become the owner: drained".into()),
+            RequestRefusal::NoEligibleMember(
+                "b is unhealthy: down; c is not allowed to become the owner: drained".into(),
+            ),
         ),
         (
             {
@@ -104,7 +106,7 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
                 alone
             },
             None,
-            Refusal::Nobody("the cluster has one member".into()),
+            RequestRefusal::NoEligibleMember("the cluster has one member".into()),
         ),
     ]
 }
@@ -112,14 +114,14 @@ fn refusals() -> Vec<(World, Option<&'static str>, Refusal)> {
 fn drained(members: &[&str]) -> World {
     let mut w = World::steady();
     for member in members {
-        w.apply(Term(2), &Command::Drain { member: name(member) });
+        w.apply(Term(2), &LedgerCommand::Drain { member: name(member) });
     }
     w
 }
 
 fn paused() -> World {
     let mut w = World::steady();
-    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) });
     w
 }
 
@@ -134,13 +136,13 @@ fn triggered_alone() -> World {
 
 #[test]
 fn fault_54_a_refused_transfer_changes_nothing() {
-    for mode in [TransferMode::Do, TransferMode::DryRun] {
+    for mode in [TransferMode::Execute, TransferMode::DryRun] {
         for (mut w, to, refusal) in refusals() {
             let (open, log) = (w.gate, w.log.clone());
             w.forget();
             w.ask(1, to, mode);
             assert_eq!(answer(&w), &Err(refusal.clone()));
-            assert!(refusal.is_precondition() && !refusal.next().is_empty());
+            assert!(refusal.is_precondition() && !refusal.remedy().is_empty());
             assert_eq!((w.gate, &w.log), (open, &log), "{refusal}");
             assert!(w.transfers().is_empty(), "{refusal}");
         }
@@ -150,18 +152,18 @@ fn fault_54_a_refused_transfer_changes_nothing() {
 #[test]
 fn fault_55_and_67_a_concurrent_transfer_is_refused() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
-    w.ask(2, Some("c"), TransferMode::Do);
-    assert_eq!(answer(&w), &Err(Refusal::UnderWay(name("b"))));
+    w.ask(1, Some("b"), TransferMode::Execute);
+    w.ask(2, Some("c"), TransferMode::Execute);
+    assert_eq!(answer(&w), &Err(RequestRefusal::MoveInProgress(name("b"))));
     w.apply_all();
-    w.ask(3, Some("b"), TransferMode::Do);
-    assert_eq!(answer(&w), &Err(Refusal::UnderWay(name("b"))), "after the trigger too");
+    w.ask(3, Some("b"), TransferMode::Execute);
+    assert_eq!(answer(&w), &Err(RequestRefusal::MoveInProgress(name("b"))), "after the trigger too");
     assert_eq!(w.transfers(), [B], "one move");
 
     let mut w = World::steady();
     w.unhealthy();
-    w.ask(1, Some("c"), TransferMode::Do);
-    assert_eq!(answer(&w), &Err(Refusal::UnderWay(name("b"))), "a health move counts");
+    w.ask(1, Some("c"), TransferMode::Execute);
+    assert_eq!(answer(&w), &Err(RequestRefusal::MoveInProgress(name("b"))), "a health move counts");
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn a_dry_run_only_names_the_target() {
     w.peer("b", unhealthy);
     w.forget();
     w.ask(1, None, TransferMode::DryRun);
-    let would = Answer::Would { from: Some(name("a")), to: name("c") };
+    let would = ControlResponse::TransferPreview { from: Some(name("a")), to: name("c") };
     assert_eq!(answer(&w), &Ok(would));
     w.run(secs(1));
     assert!(w.open() && w.transfers().is_empty() && !w.engine.is_handing_over());
@@ -180,9 +182,9 @@ fn a_dry_run_only_names_the_target() {
 #[test]
 fn the_transfer_follows_the_gate_and_the_ledger() {
     let mut w = World::steady();
-    let effects = w.ask(1, None, TransferMode::Do);
+    let effects = w.ask(1, None, TransferMode::Execute);
     assert_eq!(effects.first(), Some(&Effect::Gate(None)));
-    let [Command::Handover { from, to, term, reason, .. }] = proposed(&effects)[..] else {
+    let [LedgerCommand::Handover { from, to, term, reason, .. }] = proposed(&effects)[..] else {
         panic!("one handover: {effects:?}");
     };
     assert_eq!((from, to, *term), (&name("a"), &name("b"), Term(2)));
@@ -200,7 +202,7 @@ fn the_transfer_waits_for_calls_in_flight() {
         let mut w = World::failed_over();
         w.hands.swap = false;
         assert_eq!(w.air.len(), 2);
-        w.ask(1, Some("b"), TransferMode::Do);
+        w.ask(1, Some("b"), TransferMode::Execute);
         w
     };
     let mut w = start();
@@ -225,7 +227,7 @@ fn a_handover_drops_unstarted_swaps() {
         w.acknowledge();
         w.apply_all();
         w.forget();
-        w.ask(1, Some("b"), TransferMode::Do);
+        w.ask(1, Some("b"), TransferMode::Execute);
         w
     };
     let mut w = start();
@@ -253,11 +255,11 @@ fn a_cancelled_handover_reopens_the_gate() {
             w.apply_all();
         }),
         ("the target is no longer fit", |w| {
-            w.peer("b", |p| p.reachable = false);
+            w.peer("b", |p| p.is_reachable = false);
             w.apply_all();
         }),
         ("the target is no longer fit", |w| {
-            w.raft(|v| v.configs = vec![[ME, C].into()]);
+            w.raft(|v| v.voter_sets = vec![[ME, C].into()]);
             w.event(Event::Acknowledged { from: C, term: Term(2), sent: w.now, granted: ms(200) });
             w.apply_all();
         }),
@@ -271,16 +273,16 @@ fn a_cancelled_handover_reopens_the_gate() {
     ];
     for (why, change) in cases {
         let mut w = World::steady();
-        w.ask(1, Some("b"), TransferMode::Do);
+        w.ask(1, Some("b"), TransferMode::Execute);
         assert!(!w.open());
         change(&mut w);
-        assert_eq!(answer(&w), &Err(Refusal::CalledOff(why, name("a"))));
+        assert_eq!(answer(&w), &Err(RequestRefusal::HandoverCancelled(why, name("a"))));
         assert!(w.open() && w.transfers().is_empty(), "{why}");
         assert_eq!(w.gate.map(|p| p.epoch()), w.engine.ledger().claim.as_ref().map(|c| c.epoch));
         w.log.clear();
         w.hands.apply = true;
         w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
-        w.view.configs = vec![[ME, B, C].into()];
+        w.view.voter_sets = vec![[ME, B, C].into()];
         w.raft(|_| {});
         w.run(secs(12));
         assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&at("eni-a")), "{why}");
@@ -291,7 +293,7 @@ fn a_cancelled_handover_reopens_the_gate() {
 #[test]
 fn growing_lag_cancels_no_handover() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.raft(|v| v.last_index = 500);
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
@@ -300,16 +302,16 @@ fn growing_lag_cancels_no_handover() {
 #[test]
 fn a_cancellation_without_a_lease_opens_nothing() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.jump(ms(1000));
-    assert_matches!(answer(&w), Err(Refusal::CalledOff(..)));
+    assert_matches!(answer(&w), Err(RequestRefusal::HandoverCancelled(..)));
     assert!(!w.open());
 }
 
 #[test]
 fn a_transfer_closes_the_gate_for_the_term() {
     let mut w = triggered();
-    let claim = |w: &World| Command::Claim {
+    let claim = |w: &World| LedgerCommand::Claim {
         member: name("a"),
         term: w.view.term,
         at: WallMs(9),
@@ -329,11 +331,11 @@ fn a_transfer_closes_the_gate_for_the_term() {
         w.event(Event::ProposalFailed(again));
         w.event(Event::Ineligible(None));
         w.raft(|_| {});
-        w.raft(|v| v.configs = vec![[ME].into()]);
-        w.raft(|v| v.configs = vec![[ME, B, C].into()]);
+        w.raft(|v| v.voter_sets = vec![[ME].into()]);
+        w.raft(|v| v.voter_sets = vec![[ME, B, C].into()]);
         // Raft's views arrive out of order.
-        w.raft(|v| v.role = Role::Follower);
-        w.raft(|v| v.role = Role::Leader);
+        w.raft(|v| v.role = RaftRole::Follower);
+        w.raft(|v| v.role = RaftRole::Leader);
         w.unhealthy();
         assert!(!w.open());
     }
@@ -349,12 +351,12 @@ fn a_transfer_closes_the_gate_for_the_term() {
 #[test]
 fn a_failed_transfer_tries_the_next_target() {
     let mut w = triggered();
-    w.peer("b", |p| p.reachable = false);
+    w.peer("b", |p| p.is_reachable = false);
     w.run(ms(390));
     assert_eq!(w.transfers(), [B]);
     w.run(ms(10));
     assert_eq!(w.transfers(), [B, C]);
-    w.peer("c", |p| p.reachable = false);
+    w.peer("c", |p| p.is_reachable = false);
     w.run(secs(3));
     assert_eq!(w.transfers(), [B, C], "nobody is left");
     w.peer("b", unhealthy);
@@ -369,62 +371,66 @@ fn a_transfer_is_answered_when_the_move_ends() {
     assert!(w.answers.is_empty() && w.engine.is_handing_over());
     let epoch = w.claim().epoch;
     w.end_move(true);
-    assert_eq!(answer(&w), &Ok(Answer::Moved(epoch)));
+    assert_eq!(answer(&w), &Ok(ControlResponse::Moved(epoch)));
     assert!(!w.engine.is_handing_over());
 }
 
 #[test]
 fn the_answer_names_a_failed_outcome() {
     let mut w = taken_over_by("c", C);
-    assert_eq!(answer(&w), &Err(Refusal::Elsewhere(name("c"), name("b"))));
+    assert_eq!(answer(&w), &Err(RequestRefusal::OtherMemberElected(name("c"), name("b"))));
     w.follow(3, Some(C));
 
     let mut w = taken_over_by("b", B);
     w.end_move(false);
-    assert!(w.engine.transfers.is_watching(), "the routes may still move within --wait");
+    assert!(w.engine.transfers.has_pending_switchover(), "the routes may still move within --wait");
     w.run(secs(30));
-    assert_eq!(answer(&w), &Err(Refusal::NotInSync(name("b"))));
+    assert_eq!(answer(&w), &Err(RequestRefusal::NotInSync(name("b"))));
 
     let mut w = triggered();
     w.lead(3);
     w.apply_all();
-    assert_eq!(answer(&w), &Err(Refusal::Elsewhere(name("a"), name("b"))), "a has been elected again");
+    assert_eq!(
+        answer(&w),
+        &Err(RequestRefusal::OtherMemberElected(name("a"), name("b"))),
+        "a has been elected again"
+    );
 
     let mut w = triggered();
     w.follow(3, None);
     w.run(ms(9990));
     assert!(w.answers.is_empty());
     w.run(ms(20));
-    assert_eq!(answer(&w), &Err(Refusal::NotInTime(name("b"), "a".into())));
+    assert_eq!(answer(&w), &Err(RequestRefusal::MoveTimedOut(name("b"), "a".into())));
 
     let mut w = taken_over_by("b", B);
     w.run(secs(10));
-    assert_eq!(answer(&w), &Err(Refusal::NotInTime(name("b"), "b".into())));
+    assert_eq!(answer(&w), &Err(RequestRefusal::MoveTimedOut(name("b"), "b".into())));
     for (_, answer) in &w.answers {
         let refusal = answer.as_ref().expect_err("no success");
-        assert!(!refusal.is_precondition() && !refusal.next().is_empty());
+        assert!(!refusal.is_precondition() && !refusal.remedy().is_empty());
     }
 }
 
 #[test]
 fn a_deposed_owner_starts_no_transfer() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.follow(3, Some(B));
     w.apply_all();
     w.run(ms(100));
     assert!(!w.open() && w.transfers().is_empty());
     w.claimed_by("b", 3, &[]);
     w.end_move(true);
-    assert_matches!(answer(&w), Ok(Answer::Moved(_)));
+    assert_matches!(answer(&w), Ok(ControlResponse::Moved(_)));
 }
 
 #[test]
 fn call_outcomes_are_recorded_during_a_handover() {
     let mut w = World::failed_over();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     let (swap, permit) = w.air.remove(0);
-    w.finish_one(swap, permit, Outcome::Unknown(timeout()));
+    w.finish_one(swap, permit, SwapOutcome::Unknown(timeout()));
     assert!(w.engine.route_error(&route("rtb-1")).is_some());
     assert!(w.transfers().is_empty(), "one call is still in flight");
 }
@@ -435,12 +441,15 @@ fn moved_here_on_purpose() -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     let (from, to, reason) = (name("b"), name("a"), "asked".to_owned());
-    w.apply(Term(1), &Command::Handover { from, to, term: Term(1), reason, cause: None, at: WallMs(1) });
+    w.apply(
+        Term(1),
+        &LedgerCommand::Handover { from, to, term: Term(1), reason, cause: None, at: WallMs(1) },
+    );
     w.lead(2);
     w.acknowledge();
     w.put_addresses();
     w.apply_all();
-    assert_eq!(w.ledger.last_move().map(|m| m.kind), Some(crate::ledger::Kind::Switchover));
+    assert_eq!(w.ledger.last_move().map(|m| m.kind), Some(crate::ledger::MoveKind::Switchover));
     w
 }
 
@@ -448,17 +457,17 @@ fn moved_here_on_purpose() -> World {
 fn fault_67_transfers_are_rate_limited() {
     let mut w = moved_here_on_purpose();
     w.forget();
-    w.ask(1, Some("b"), TransferMode::Do);
-    let &Err(Refusal::TooSoon(left)) = answer(&w) else { panic!("{:?}", answer(&w)) };
-    assert!((500..=1000).contains(&left) && Refusal::TooSoon(left).is_precondition(), "{left}");
+    w.ask(1, Some("b"), TransferMode::Execute);
+    let &Err(RequestRefusal::TooSoon(left)) = answer(&w) else { panic!("{:?}", answer(&w)) };
+    assert!((500..=1000).contains(&left) && RequestRefusal::TooSoon(left).is_precondition(), "{left}");
     w.run(ms(left - 20));
-    w.ask(2, Some("b"), TransferMode::Do);
-    assert_matches!(answer(&w), Err(Refusal::TooSoon(1..=20)));
+    w.ask(2, Some("b"), TransferMode::Execute);
+    assert_matches!(answer(&w), Err(RequestRefusal::TooSoon(1..=20)));
     w.ask(4, Some("b"), TransferMode::DryRun);
     assert!(answer(&w).is_ok(), "a dry run moves nothing");
     assert!(w.transfers().is_empty() && w.open());
     w.run(ms(20));
-    w.ask(5, Some("b"), TransferMode::Do);
+    w.ask(5, Some("b"), TransferMode::Execute);
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
 }
@@ -467,13 +476,13 @@ fn fault_67_transfers_are_rate_limited() {
 #[test]
 fn fault_67_the_rate_limit_counts_cancelled_transfers() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
-    w.peer("b", |p| p.reachable = false);
+    w.ask(1, Some("b"), TransferMode::Execute);
+    w.peer("b", |p| p.is_reachable = false);
     w.apply_all();
-    assert_matches!(answer(&w), Err(Refusal::CalledOff(..)));
-    w.ask(2, Some("c"), TransferMode::Do);
-    assert_matches!(answer(&w), Err(Refusal::TooSoon(_)));
-    w.ask_by(3, None, TransferMode::Do, RequestedBy::Member);
+    assert_matches!(answer(&w), Err(RequestRefusal::HandoverCancelled(..)));
+    w.ask(2, Some("c"), TransferMode::Execute);
+    assert_matches!(answer(&w), Err(RequestRefusal::TooSoon(_)));
+    w.ask_by(3, None, TransferMode::Execute, MoveInitiator::Member);
     w.apply_all();
     assert_eq!(w.transfers(), [C]);
 }
@@ -481,20 +490,20 @@ fn fault_67_the_rate_limit_counts_cancelled_transfers() {
 #[test]
 fn a_quarantined_member_is_an_expected_target() {
     let mut w = World::steady();
-    let down = |peer: &mut Peer| peer.health = Health::Unhealthy("down".into());
+    let down = |peer: &mut PeerReport| peer.health = Health::Unhealthy("down".into());
     w.peer("b", down);
     w.peer("c", down);
     assert!(!w.engine.facts().expects_candidate());
-    w.peer("c", |peer| peer.quarantined = true);
+    w.peer("c", |peer| peer.is_quarantined = true);
     assert!(w.engine.facts().expects_candidate());
 }
 
 #[test]
 fn a_handover_waits_for_slow_disks() {
     let mut w = World::steady();
-    w.peer("b", |p| p.disk = Some(vipd_model::DiskProblem::Slow(ms(550))));
+    w.peer("b", |p| p.disk_problem = Some(vipd_model::DiskProblem::Slow(ms(550))));
     w.hands.apply = false;
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(ms(1_700));
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
@@ -503,9 +512,9 @@ fn a_handover_waits_for_slow_disks() {
 #[test]
 fn a_target_may_sync_twice_in_a_row() {
     let mut w = World::steady();
-    w.peer("b", |p| p.disk = Some(vipd_model::DiskProblem::Slow(ms(550))));
+    w.peer("b", |p| p.disk_problem = Some(vipd_model::DiskProblem::Slow(ms(550))));
     (w.hands.apply, w.hands.acknowledge) = (false, false);
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     for _ in 0..120 {
         w.acknowledge_by(C);
         w.run(ms(10));
@@ -526,13 +535,13 @@ fn cancelled_handovers_back_off() {
         w.run(ms(10));
     }
     // The handovers start after 0, 0.1, 0.3, 0.7, 1.5, 3.1, 6.1 and 9.1 seconds.
-    assert_eq!(w.stories(|notice| matches!(notice, Notice::HandingOver { .. })), 8);
+    assert_eq!(w.stories(|notice| matches!(notice, LogNotice::HandingOver { .. })), 8);
 }
 
 #[test]
 fn a_stopping_member_is_no_target() {
     let mut w = World::steady();
     w.peer("b", |peer| peer.is_stopping = true);
-    w.ask(1, Some("b"), TransferMode::Do);
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Stopping(name("b"))))]);
+    w.ask(1, Some("b"), TransferMode::Execute);
+    assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::Stopping(name("b"))))]);
 }

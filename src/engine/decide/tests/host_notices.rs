@@ -2,11 +2,11 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
-use vipd_model::NoticeKind::*;
+use crate::ledger::{LedgerCommand, SwitchoverCause};
+use vipd_model::HostNoticeKind::*;
 use vipd_model::*;
 
-pub(super) fn notice(kind: NoticeKind) -> HostNotice {
+pub(super) fn notice(kind: HostNoticeKind) -> HostNotice {
     HostNotice::new(kind, None)
 }
 
@@ -33,7 +33,7 @@ fn a_notice_needs_a_target_that_stays_longer() {
         w.peer("c", |peer| peer.notice = of_c);
         w.gets_notice(notice(own));
         assert_eq!(w.transfers().first().copied(), next, "{own:?}, {of_b:?}, {of_c:?}");
-        assert!(next.is_none() || w.cause() == Cause::Notice);
+        assert!(next.is_none() || w.cause() == SwitchoverCause::Notice);
     }
 }
 
@@ -42,7 +42,7 @@ fn a_notice_needs_a_target_that_stays_longer() {
 fn a_notice_avoids_a_target_without_haproxy() {
     let mut w = World::steady();
     w.peer("b", |peer| peer.health = Health::Absent("no socket".into()));
-    w.peer("c", |peer| peer.reachable = false);
+    w.peer("c", |peer| peer.is_reachable = false);
     w.gets_notice(notice(SpotInterruption));
     assert_eq!(w.transfers(), []);
 }
@@ -67,7 +67,7 @@ fn a_scheduled_event_moves_the_vip_in_time() {
 #[test]
 fn a_notice_overrides_a_pause() {
     let mut w = World::steady();
-    w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
+    w.apply(w.view.term, &LedgerCommand::Pause { at: WallMs(0) });
     w.gets_notice(notice(Termination));
     assert_eq!(w.transfers(), [B]);
 }
@@ -83,7 +83,7 @@ fn a_member_with_a_notice_stays_eligible() {
 
 #[test]
 fn a_near_notice_prevents_a_failback() {
-    let mut w = World::steady_with(|setup| setup.tunable.failback = true).without_others();
+    let mut w = World::steady_with(|setup| setup.reloadable.failback = true).without_others();
     w.raft(|view| view.nodes.get_mut(&B).expect("b").priority = 1_000);
     w.peer("b", |peer| peer.notice = Some(notice(SpotInterruption)));
     w.run(secs(15));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::LedgerCommand;
 use vipd_model::*;
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
     }
 
     fn why_not_in_service(&self) -> Option<String> {
-        self.engine.not_in_service(true, false)
+        self.engine.why_not_in_service(true, false)
     }
 
     /// Asserts that `cause` alone takes the member out of service, with `words` in the reason, and that `repair` brings
@@ -56,9 +56,9 @@ fn each_problem_takes_a_member_out_of_service() {
     let shows_app = |w: &mut World, is_unchecked: bool| {
         let up = ["app".to_owned()];
         let unchecked = if is_unchecked { up.clone().into() } else { Default::default() };
-        let backends = Backends { up: up.into(), unchecked, ..Backends::default() };
-        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+        let backends = BackendStates { up: up.into(), unchecked, ..BackendStates::default() };
+        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     };
     w.assert_out_of_service_while(
         |w| shows_app(w, true),
@@ -91,9 +91,12 @@ fn each_problem_takes_a_member_out_of_service() {
         "how long the owner's log is",
         |w| drop(w.follow(2, Some(B))),
     );
-    assert_eq!(w.engine.not_in_service(false, false).as_deref(), Some("it has no contact with a majority"));
     assert_eq!(
-        w.engine.not_in_service(true, true).as_deref(),
+        w.engine.why_not_in_service(false, false).as_deref(),
+        Some("it has no contact with a majority")
+    );
+    assert_eq!(
+        w.engine.why_not_in_service(true, true).as_deref(),
         Some("it has just started, and votes in a moment")
     );
 }
@@ -104,26 +107,26 @@ fn a_replacement_is_in_service_once_it_votes() {
     let mut w = World::follower_in_service();
     let old = Incarnation(9);
     let me = w.view.nodes[&ME].clone();
-    let current = w.view.configs.clone();
+    let current = w.view.voter_sets.clone();
     w.raft(|v| {
         v.nodes.insert(old, me);
-        v.configs = vec![[old, B, C].into()];
+        v.voter_sets = vec![[old, B, C].into()];
     });
     assert!(w.engine.raft().is_voter(&name("a")), "a voter has this name");
     assert_eq!(w.why_not_in_service().as_deref(), Some("it does not vote yet"));
     // The membership is joint, and only one of its two voter sets has the new incarnation.
-    w.raft(|v| v.configs.extend(current.clone()));
+    w.raft(|v| v.voter_sets.extend(current.clone()));
     assert_eq!(w.why_not_in_service().as_deref(), Some("it does not vote yet"));
-    w.raft(|v| v.configs = current);
+    w.raft(|v| v.voter_sets = current);
     assert_eq!(w.why_not_in_service(), None);
-    w.raft(|v| v.removed = Some(7));
+    w.raft(|v| v.removal_index = Some(7));
     assert_eq!(w.why_not_in_service().as_deref(), Some("the cluster has removed it"));
 }
 
 #[test]
 fn drained_members_and_witnesses_are_in_service() {
     let mut w = World::follower_in_service();
-    w.apply(Term(1), &Command::Drain { member: name("a") });
+    w.apply(Term(1), &LedgerCommand::Drain { member: name("a") });
     assert!(w.engine.ineligible().is_some());
     assert_eq!(w.why_not_in_service(), None, "a drained member is ready for an undrain");
     let mut witness = World::with(|s| {
@@ -153,9 +156,13 @@ fn brief_throttling_leaves_a_member_in_service() {
 
 impl World {
     /// Shows a reading of HAProxy's process `id`, and returns true if the member is then in service.
-    fn reads_process(&mut self, id: u32, backends: Backends) -> bool {
-        let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-        self.event(Event::Health(Checkup { proxies_down, process: Some(id), ..Health::Healthy.into() }));
+    fn reads_process(&mut self, id: u32, backends: BackendStates) -> bool {
+        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        self.event(Event::Health(HealthSummary {
+            proxies_down,
+            process: Some(id),
+            ..Health::Healthy.into()
+        }));
         self.why_not_in_service().is_none()
     }
 }
@@ -164,10 +171,11 @@ impl World {
 fn a_restored_state_counts_once_its_first_check_has_ended() {
     let mut w = World::follower_in_service();
     let first_check = Arc::new([("app", secs(3))].into_iter().collect());
-    let check_intervals = CheckIntervals { first_check, ..CheckIntervals::default() };
-    w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
+    let check_intervals = BackendCheckIntervals { first_check, ..BackendCheckIntervals::default() };
+    w.event(Event::PortsProbed(PortProbeView { check_intervals, ..PortProbeView::default() }));
     for (idle_at, is_in_service) in [(None, false), (Some(ms(2_900)), false), (Some(secs(3)), true)] {
-        let restored = || Backends { restored: [("app".to_owned(), idle_at)].into(), ..Backends::default() };
+        let restored =
+            || BackendStates { restored: [("app".to_owned(), idle_at)].into(), ..BackendStates::default() };
         w.reads_process(1, restored());
         w.run(secs(30));
         assert_eq!(w.reads_process(1, restored()), is_in_service, "{idle_at:?}");
@@ -180,7 +188,8 @@ fn only_endless_reloads_end_the_wait_for_checks() {
         let mut w = World::follower_in_service();
         let passed = (0..40).find(|second| {
             w.run(secs(1));
-            let unchecked = Backends { unchecked: ["app".to_owned()].into(), ..Backends::default() };
+            let unchecked =
+                BackendStates { unchecked: ["app".to_owned()].into(), ..BackendStates::default() };
             w.reads_process(second / reloads_every, unchecked)
         });
         assert_eq!(passed, passes_after, "a reload every {reloads_every} s");

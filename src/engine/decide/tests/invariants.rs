@@ -26,7 +26,7 @@ impl World {
                 }
                 Effect::DryRun(swap) => {
                     assert_eq!(Some(&swap.eni), self.settings.eni.as_ref());
-                    let is_proof = self.engine.tables_beyond_owner().contains(&swap.route.resource());
+                    let is_proof = self.engine.tables_owner_cannot_correct().contains(&swap.route.resource());
                     let is_at_rest = self.ledger.claim.as_ref().is_none_or(|c| c.done);
                     assert!(is_at_rest || is_proof, "a DryRun during a move");
                     self.dry_runs.push(swap.clone());
@@ -36,16 +36,16 @@ impl World {
                     self.address_changes.push(effect.clone());
                 }
                 Effect::RestoreAddress(_) => {
-                    let is_zonal =
-                        self.settings.tunable.routing == Routing::Zonal || self.ledger.assignment.is_zonal;
+                    let is_zonal = self.settings.reloadable.routing == RoutingMode::Zonal
+                        || self.ledger.assignment.is_zonal;
                     assert!(
                         is_zonal || self.ledger.owner() == Some(&self.settings.me),
                         "only the last owner"
                     );
                     self.address_changes.push(effect.clone());
                 }
-                Effect::FallSilent { term, .. } => {
-                    assert_eq!((self.view.role, self.view.term, self.gate), (Role::Leader, *term, None));
+                Effect::PauseHeartbeats { term, .. } => {
+                    assert_eq!((self.view.role, self.view.term, self.gate), (RaftRole::Leader, *term, None));
                 }
                 Effect::RenewAddress(vip) => {
                     assert!(self.present.contains(vip), "a renewal must not add the address")
@@ -62,7 +62,8 @@ impl World {
                 Effect::Relay(plan) => {
                     assert!(plan.claim.is_none() || plan.claim == self.gate.map(|permit| permit.epoch()));
                     assert!(
-                        plan.claim.is_some() || (plan.directed.is_empty() && plan.released.is_empty()),
+                        plan.claim.is_some()
+                            || (plan.directed_hosts.is_empty() && plan.released_hosts.is_empty()),
                         "it directs others without a permit"
                     );
                 }
@@ -72,27 +73,29 @@ impl World {
                 }
                 Effect::Transfer(to) => {
                     assert_eq!(self.gate, None, "the gate closes before the trigger");
-                    assert_eq!(self.view.role, Role::Leader);
+                    assert_eq!(self.view.role, RaftRole::Leader);
                     assert_ne!(*to, ME);
                     self.transferred_terms.insert(self.view.term);
                 }
                 Effect::Campaign { term, .. } => {
-                    assert_eq!((self.view.role, self.view.term), (Role::Follower, *term));
+                    assert_eq!((self.view.role, self.view.term), (RaftRole::Follower, *term));
                 }
-                Effect::Answer(id, answer) => {
+                Effect::Respond(id, answer) => {
                     assert!(self.answers.iter().all(|(i, _)| i != id), "answered twice");
                     self.answers.push((*id, answer.clone()));
                 }
                 // Only one membership change may be in progress at a time.
-                Effect::Change(change) => assert_eq!(self.member_change.replace(change.clone()), None),
-                Effect::Exit(Exit::Restart) => {
+                Effect::ChangeMembership(change) => {
+                    assert_eq!(self.member_change.replace(change.clone()), None)
+                }
+                Effect::Exit(ExitReason::Restart) => {
                     assert_eq!(self.gate, None, "the gate closes before a restart")
                 }
                 Effect::Exit(_) => assert!(self.engine.is_stopping(), "an exit without a signal"),
                 Effect::HoldElections(holds) => {
                     assert!(!holds || self.ledger.owner() != Some(&self.settings.me), "it waits for itself");
                 }
-                Effect::ReadZones | Effect::Probe(_) | Effect::Announce | Effect::Report(_) => {}
+                Effect::ReadZones | Effect::Probe(_) | Effect::PublishReport | Effect::Notify(_) => {}
             }
         }
     }
@@ -104,7 +107,7 @@ impl World {
     }
 
     fn assert_may_be_open(&self, permit: &Permit) {
-        assert_eq!(self.view.role, Role::Leader);
+        assert_eq!(self.view.role, RaftRole::Leader);
         assert_eq!(permit.term(), self.view.term);
         assert!(!self.transferred_terms.contains(&permit.term()), "hole 7");
         let claim = self.ledger.claim.as_ref().expect("a claim");
@@ -114,8 +117,8 @@ impl World {
         );
         assert!(self.now + self.settings.margin < permit.deadline());
         // Check the lease independently of the engine: count the promises, whereas the engine sorts them.
-        assert!(!self.view.configs.is_empty());
-        for voters in &self.view.configs {
+        assert!(!self.view.voter_sets.is_empty());
+        for voters in &self.view.voter_sets {
             let stands = |v: &&Incarnation| {
                 let promise = self.promises.get(&(permit.term(), **v));
                 **v == ME || promise.is_some_and(|until| *until >= permit.deadline())
@@ -130,6 +133,6 @@ impl World {
         if let Some(permit) = &self.gate {
             self.assert_may_be_open(permit);
         }
-        assert!(self.engine.wake(self.now) > self.now);
+        assert!(self.engine.next_wakeup(self.now) > self.now);
     }
 }

@@ -1,7 +1,7 @@
 //! The leader's process has exited: who asks for votes, and when.
 
 use super::world::*;
-use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::eligible::objections::SuccessorFilter;
 use crate::decide::*;
 use vipd_model::*;
 
@@ -42,12 +42,12 @@ fn the_best_asks_at_once_and_each_other_a_stagger_later() {
 
 #[test]
 fn who_is_known_not_to_win_or_not_to_own_is_not_waited_for() {
-    let cases: [(&str, fn(&mut Peer)); 5] = [
-        ("silent", |p| p.reachable = false),
+    let cases: [(&str, fn(&mut PeerReport)); 5] = [
+        ("silent", |p| p.is_reachable = false),
         ("unhealthy", |p| p.health = Health::Unhealthy("down".into())),
         ("ineligible", |p| p.ineligible = Some("its source/dest check is on".into())),
-        ("in quarantine", |p| p.quarantined = true),
-        ("cut off from EC2", |p| p.cut_off = Some("no answer".into())),
+        ("in quarantine", |p| p.is_quarantined = true),
+        ("cut off from EC2", |p| p.ec2_problem = Some("no answer".into())),
     ];
     for (case, change) in cases {
         let mut w = follower(|s| s.members[2].priority = 200);
@@ -74,13 +74,13 @@ fn two_that_have_not_heard_of_each_other_do_not_ask_at_the_same_time() {
 fn where_all_are_cut_off_from_ec2_they_still_ask_one_after_the_other() {
     let mut w = follower(|s| s.members[2].priority = 200);
     w.looks_fail(secs(25), &unreachable());
-    assert!(w.engine.cut_off().is_some());
+    assert!(w.engine.why_cut_off_from_ec2().is_some());
     assert_eq!(asks(&mut w), Some(8), "c reaches it");
-    w.peer("c", |p| p.cut_off = Some("no answer".into()));
+    w.peer("c", |p| p.ec2_problem = Some("no answer".into()));
     assert_eq!(asks(&mut w), Some(8), "c is of the higher priority");
     let mut w = follower(|s| s.members[2].priority = 50);
     w.looks_fail(secs(25), &unreachable());
-    w.peer("c", |p| p.cut_off = Some("no answer".into()));
+    w.peer("c", |p| p.ec2_problem = Some("no answer".into()));
     assert_eq!(asks(&mut w), Some(0));
 }
 
@@ -88,7 +88,10 @@ fn where_all_are_cut_off_from_ec2_they_still_ask_one_after_the_other() {
 fn one_that_lags_behind_asks_too_and_not_at_the_same_time() {
     let mut w = follower(|s| s.members[2].priority = 200);
     w.raft(|v| v.last_index = 1_000);
-    assert!(matches!(w.engine.facts().refusal(&name("c"), &TargetFilter::Any), Some(Refusal::Lagging(..))));
+    assert!(matches!(
+        w.engine.facts().refusal(&name("c"), &SuccessorFilter::AnyEligible),
+        Some(RequestRefusal::Lagging(..))
+    ));
     assert_eq!(asks(&mut w), Some(8));
 }
 
@@ -118,7 +121,7 @@ fn of_another_term_and_for_one_that_leads_it_is_nothing() {
     assert_eq!(asks(&mut w), None, "the term is over");
     let mut w = follower(|_| {});
     w.follow(1, None);
-    w.raft(|v| v.role = Role::Candidate);
+    w.raft(|v| v.role = RaftRole::Candidate);
     assert_eq!(asks(&mut w), None, "it asks already");
     let mut w = World::failed_over();
     assert_eq!(asks_about(&mut w, 2), None, "it leads");
@@ -131,10 +134,10 @@ fn a_denied_follower_and_the_other_one_agree_who_is_first() {
     let mut denied = follower(|_| {});
     denied.deny.insert(table("rtb-1"));
     denied.run_by(secs(200), ms(100));
-    assert!(denied.engine.permissions().values().any(|p| p.denied.is_some()));
+    assert!(denied.engine.permissions().values().any(|p| p.denial.is_some()));
     denied.follow(1, Some(B));
     assert_eq!(asks(&mut denied), Some(8), "a, which is denied a table, lets c ask first");
     let mut other = follower(|s| s.members[2].priority = 200);
-    other.peer("c", |p| p.denied = [(table("rtb-1"), why())].into());
+    other.peer("c", |p| p.denied_resources = [(table("rtb-1"), why())].into());
     assert_eq!(asks(&mut other), Some(0), "c, of the higher priority, is denied a table");
 }

@@ -2,11 +2,11 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Cause;
-use vipd_model::route::{CloudError, Outcome, Swap, Verb};
+use crate::ledger::SwitchoverCause;
+use vipd_model::route::{CloudError, RouteSwap, SwapAction, SwapOutcome};
 use vipd_model::*;
 
-fn dry_runs(w: &World) -> Vec<(Time, Swap)> {
+fn dry_runs(w: &World) -> Vec<(Time, RouteSwap)> {
     let of = |(at, e): &(Time, Effect)| match e {
         Effect::DryRun(swap) => Some((*at, swap.clone())),
         _ => None,
@@ -21,7 +21,7 @@ fn dry_run_tables(w: &World) -> Vec<String> {
 /// Delivers a report from `who`. If `denied`, it says that EC2 denies that member the table `of`.
 fn reports_denial(w: &mut World, who: &str, of: &str, denied: bool) {
     w.peer(who, |p| {
-        p.denied.extend(denied.then(|| (table(of), "not allowed to call ec2:ReplaceRoute".into())))
+        p.denied_resources.extend(denied.then(|| (table(of), "not allowed to call ec2:ReplaceRoute".into())))
     });
 }
 
@@ -30,7 +30,7 @@ fn deny_and_wait(w: &mut World, of: &str) {
     w.deny.insert(table(of));
     w.run_by(secs(130), ms(100));
     assert!(
-        w.engine.permissions().get(&table(of)).is_some_and(|r| r.denied.is_some()),
+        w.engine.permissions().get(&table(of)).is_some_and(|r| r.denial.is_some()),
         "{:?}",
         w.engine.permissions()
     );
@@ -45,8 +45,8 @@ fn dry_runs_check_one_table_a_minute() {
     assert!((4..=5).contains(&all.len()), "{all:?}");
     assert!(all.array_windows().all(|[first, next]| next.0.since(first.0) >= secs(60)), "{all:?}");
     assert!(all.array_windows().all(|[first, next]| first.1.route.id() != next.1.route.id()), "{all:?}");
-    assert!(all.iter().all(|(_, s)| s.verb == Verb::Replace && s.eni == eni("eni-a")), "{all:?}");
-    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()) && w.engine.permissions().len() == 2);
+    assert!(all.iter().all(|(_, s)| s.action == SwapAction::Replace && s.eni == eni("eni-a")), "{all:?}");
+    assert!(w.engine.permissions().values().all(|r| r.denial.is_none()) && w.engine.permissions().len() == 2);
 }
 
 #[test]
@@ -93,16 +93,16 @@ fn a_member_that_cannot_own_sends_no_dry_run() {
 
 #[test]
 fn a_missing_routes_dry_run_uses_create() {
-    let mut w = World::with(|s| s.tunable.create_missing = true);
+    let mut w = World::with(|s| s.reloadable.create_missing = true);
     w.claimed_by("b", 1, &[]);
     w.end_move(true);
     w.follow(1, Some(B));
     for t in ["rtb-1", "rtb-2"] {
-        w.cloud.routes.insert(route(t), Observed::Missing);
+        w.cloud.routes.insert(route(t), ObservedRoute::Missing);
     }
     // Wait for the second DryRun, because the first may precede the read that shows the routes missing.
     w.run_by(secs(75), ms(100));
-    assert_eq!(dry_runs(&w).pop().map(|(_, s)| s.verb), Some(Verb::Create));
+    assert_eq!(dry_runs(&w).pop().map(|(_, s)| s.action), Some(SwapAction::Create));
 }
 
 /// The owner stays until a route needs the permission.
@@ -111,13 +111,14 @@ fn fault_38_a_denial_moves_only_wrong_routes() {
     let mut w = World::steady();
     deny_and_wait(&mut w, "rtb-2");
     assert!(w.open() && w.transfers().is_empty(), "all clients are served");
-    let told = |s: &Notice| matches!(s, Notice::Denied { resource: t, .. } if *t == table("rtb-2"));
+    let told =
+        |s: &LogNotice| matches!(s, LogNotice::PermissionDenied { resource: t, .. } if *t == table("rtb-2"));
     assert_eq!(w.stories(told), 1, "the denial is logged once");
     reports_denial(&mut w, "b", "rtb-2", true);
     w.cloud.routes.insert(route("rtb-2"), at("eni-foreign"));
     w.proves_permission("c", "rtb-2", |_| {});
     w.run(secs(16));
-    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), SwitchoverCause::Unserved));
     let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
     assert!(reason.contains("route-table/rtb-2 (UnauthorizedOperation)"), "{reason}");
 }
@@ -128,7 +129,7 @@ fn a_lifted_denial_rechecks_the_others() {
     deny_and_wait(&mut w, "rtb-1");
     deny_and_wait(&mut w, "rtb-2");
     w.deny.clear();
-    let denials = |w: &World| w.engine.permissions().values().filter(|right| right.denied.is_some()).count();
+    let denials = |w: &World| w.engine.permissions().values().filter(|right| right.denial.is_some()).count();
     while denials(&w) == 2 {
         w.run_by(secs(1), ms(100));
     }
@@ -145,7 +146,7 @@ fn fault_38_a_shared_denial_moves_nothing() {
     assert!(w.open() && w.transfers().is_empty());
     w.deny.clear();
     w.run_by(secs(130), ms(100));
-    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()), "the policy has been corrected");
+    assert!(w.engine.permissions().values().all(|r| r.denial.is_none()), "the policy has been corrected");
 }
 
 #[test]
@@ -154,19 +155,26 @@ fn fault_38_a_denied_member_is_no_target() {
     reports_denial(&mut w, "b", "rtb-1", true);
     w.ask(1, Some("b"), TransferMode::DryRun);
     let why = "not allowed to call ec2:ReplaceRoute".to_owned();
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Denied(name("b"), why)))]);
+    assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::PermissionDenied(name("b"), why)))]);
     w.ask(2, None, TransferMode::DryRun);
-    let would = Answer::Would { from: Some(name("a")), to: name("c") };
+    let would = ControlResponse::TransferPreview { from: Some(name("a")), to: name("c") };
     assert_eq!(w.answers[1], (RequestId(2), Ok(would)), "the next best");
 }
 
 #[test]
 fn force_overrides_a_denial_of_every_table() {
     let mut w = World::steady();
-    w.peer("b", |p| p.denied = ["rtb-1", "rtb-2"].map(|id| (table(id), "not allowed".to_owned())).into());
-    let (to, reason) = (Some(name("b")), crate::ledger::Reason::asked());
-    let transfer = Requested::Transfer { to, reason, mode: TransferMode::Do, by: RequestedBy::Operator };
-    w.request(1, transfer, WhilePaused::Move);
+    w.peer("b", |p| {
+        p.denied_resources = ["rtb-1", "rtb-2"].map(|id| (table(id), "not allowed".to_owned())).into()
+    });
+    let (to, reason) = (Some(name("b")), crate::ledger::SwitchoverReason::by_operator());
+    let transfer = RequestedAction::Transfer {
+        to,
+        reason,
+        mode: TransferMode::Execute,
+        initiator: MoveInitiator::Operator,
+    };
+    w.request(1, transfer, PausePolicy::Move);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
@@ -176,13 +184,13 @@ fn fault_38_swaps_update_the_permissions() {
     let mut w = World::failed_over();
     w.hands.swap = false;
     let (swap, permit) = w.air.remove(0);
-    let refused = Outcome::Refused(unauthorized(&swap.route.resource()));
+    let refused = SwapOutcome::Refused(unauthorized(&swap.route.resource()));
     w.finish_one(swap.clone(), permit, refused);
     w.finish(&done());
-    assert!(w.engine.permissions().get(&swap.route.resource()).is_some_and(|r| r.denied.is_some()));
+    assert!(w.engine.permissions().get(&swap.route.resource()).is_some_and(|r| r.denial.is_some()));
     w.until(|w| w.air.iter().any(|(s, _)| s.route == swap.route));
     w.finish(&done());
-    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()));
+    assert!(w.engine.permissions().values().all(|r| r.denial.is_none()));
 }
 
 #[test]
@@ -199,12 +207,13 @@ fn an_ignored_dry_run_is_not_repeated() {
     w.event(Event::DryRunEnded { swap, result: Err(ignored) });
     w.run_by(secs(300), ms(100));
     assert_eq!(w.told(is_rehearsal).len(), 1, "an ignored DryRun is a swap without a permit");
-    assert_eq!(w.stories(|s| matches!(s, Notice::Denied { .. })), 1);
+    assert_eq!(w.stories(|s| matches!(s, LogNotice::PermissionDenied { .. })), 1);
 }
 
 #[test]
 fn followers_check_the_owners_denied_table_first() {
-    let mut w = World::with(|s| s.tunable.tables = ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec());
+    let mut w =
+        World::with(|s| s.reloadable.tables = ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec());
     w.claimed_by("b", 1, &[]);
     w.end_move(true);
     w.follow(1, Some(B));
@@ -237,7 +246,7 @@ fn an_untagged_tables_denial_is_forgotten() {
     w.cloud.tables = vec![table("rtb-1"), table("rtb-2"), table("rtb-9")];
     w.deny.insert(table("rtb-9"));
     let is_denied =
-        |w: &World| w.engine.permissions().get(&table("rtb-9")).is_some_and(|r| r.denied.is_some());
+        |w: &World| w.engine.permissions().get(&table("rtb-9")).is_some_and(|r| r.denial.is_some());
     for _ in 0..30 {
         w.run_by(secs(10), ms(100));
         if is_denied(&w) {
@@ -272,7 +281,7 @@ fn an_unhealthy_owner_skips_a_fully_denied_member() {
     let mut w = World::steady();
     reports_denial(&mut w, "b", "rtb-1", true);
     let why = "not allowed".to_owned();
-    w.peer("b", |p| p.denied = [(table("rtb-1"), why.clone()), (table("rtb-2"), why)].into());
+    w.peer("b", |p| p.denied_resources = [(table("rtb-1"), why.clone()), (table("rtb-2"), why)].into());
     w.unhealthy();
     w.run(secs(30));
     assert_eq!(w.transfers().first(), Some(&C));
@@ -284,7 +293,10 @@ fn a_shared_denial_blocks_no_planned_move() {
     deny_and_wait(&mut w, "rtb-2");
     reports_denial(&mut w, "b", "rtb-2", true);
     w.ask(1, Some("b"), TransferMode::DryRun);
-    assert_eq!(w.answers, [(RequestId(1), Ok(Answer::Would { from: Some(name("a")), to: name("b") }))]);
+    assert_eq!(
+        w.answers,
+        [(RequestId(1), Ok(ControlResponse::TransferPreview { from: Some(name("a")), to: name("b") }))]
+    );
 }
 
 /// This member has taken over from b, but may not change rtb-2, which still leads to b.
@@ -293,13 +305,15 @@ fn a_stranded_table_goes_to_a_permitted_member() {
     for b_serves in [false, true] {
         let mut w = World::steady();
         w.peer("b", |p| {
-            (p.reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true);
-            p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+            (p.is_reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true);
+            p.denied_resources = [(table("rtb-2"), "not allowed".to_owned())].into();
         });
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         // c may change rtb-2, but not rtb-1.
         deny_and_wait(&mut w, "rtb-2");
-        w.proves_permission("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
+        w.proves_permission("c", "rtb-2", |p| {
+            p.denied_resources = [(table("rtb-1"), "not allowed".to_owned())].into()
+        });
         w.run(secs(20));
         assert_eq!(w.transfers().first().copied(), (!b_serves).then_some(C), "b serves: {b_serves}");
     }
@@ -315,8 +329,8 @@ fn the_vip_follows_a_table_that_nobody_may_change() {
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         reports_denial(&mut w, "c", "rtb-2", true);
         w.peer("b", |p| {
-            (p.reachable, p.eni) = (is_back, Some(eni("eni-b")));
-            p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+            (p.is_reachable, p.eni) = (is_back, Some(eni("eni-b")));
+            p.denied_resources = [(table("rtb-2"), "not allowed".to_owned())].into();
         });
         w.run(secs(20));
         assert_eq!(w.transfers().first().copied(), is_back.then_some(B), "b is back: {is_back}");
@@ -329,9 +343,9 @@ fn a_turn_needs_a_member_that_accepts_the_vip() {
     for b_accepts_it in [false, true] {
         let v6: Vip = "fd00:77::10/128".parse().unwrap();
         let mut w = World::steady_with(|s| s.vips = vec![vip(), v6]);
-        let serves_ipv4 = |p: &mut Peer, eni_of: &str| {
+        let serves_ipv4 = |p: &mut PeerReport, eni_of: &str| {
             (p.health, p.serves_some) = (Health::Unhealthy("IPv6 is switched off on lo".into()), true);
-            (p.eni, p.has_addresses, p.refused) = (Some(eni(eni_of)), true, [v6].into());
+            (p.eni, p.has_addresses, p.refused_vips) = (Some(eni(eni_of)), true, [v6].into());
         };
         w.peer("b", |p| serves_ipv4(p, "eni-b"));
         w.peer("c", |p| serves_ipv4(p, "eni-c"));
@@ -343,9 +357,9 @@ fn a_turn_needs_a_member_that_accepts_the_vip() {
         w.proves_permission("b", "rtb-2", |p| {
             serves_ipv4(p, "eni-b");
             if b_accepts_it {
-                p.refused.clear();
+                p.refused_vips.clear();
             }
-            p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
+            p.denied_resources = [(table("rtb-1"), "not allowed".to_owned())].into();
         });
         w.run(secs(60));
         assert_eq!(w.transfers().first().copied(), b_accepts_it.then_some(B), "b accepts it: {b_accepts_it}");
@@ -362,8 +376,8 @@ fn fault_38_an_owner_retries_before_handing_over() {
     deny_and_wait(&mut w, "rtb-2");
     w.deny.clear();
     w.peer("b", |peer| {
-        peer.denied.clear();
-        peer.denied.insert(table("rtb-1"), "no".into());
+        peer.denied_resources.clear();
+        peer.denied_resources.insert(table("rtb-1"), "no".into());
     });
     reports_denial(&mut w, "b", "rtb-2", false);
     w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
@@ -381,7 +395,9 @@ fn a_route_to_an_ineligible_member_is_stranded() {
     w.peer("b", |p| (p.eni, p.has_addresses, p.ineligible) = (Some(eni("eni-b")), true, Some(off)));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     deny_and_wait(&mut w, "rtb-2");
-    w.proves_permission("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
+    w.proves_permission("c", "rtb-2", |p| {
+        p.denied_resources = [(table("rtb-1"), "not allowed".to_owned())].into()
+    });
     w.run(secs(20));
     assert_eq!(w.transfers().first(), Some(&C));
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Phases};
-use vipd_model::route::{ObservedRoutes, Outcome};
+use crate::ledger::{LedgerCommand, MovePhases};
+use vipd_model::route::{ObservedRoutes, SwapOutcome};
 use vipd_model::*;
 
 const EVENTS: usize = 330;
@@ -53,9 +53,9 @@ impl Chaos {
         let relay_limit = dice.pick(&[Duration::ZERO, ms(700), secs(600)]);
         let (witness, no_eni, one_vip) = (dice.one_in(20), dice.one_in(20), dice.one_in(2));
         let w = World::restarted(|s| {
-            s.tunable.create_missing = create;
+            s.reloadable.create_missing = create;
             if release {
-                s.tunable.on_quorum_loss = OnQuorumLoss::Release;
+                s.reloadable.on_quorum_loss = QuorumLossPolicy::Release;
             }
             s.address_lifetime = refresh.then(|| ms(1500));
             s.members[0].witness = witness;
@@ -66,8 +66,8 @@ impl Chaos {
                 s.vips.push("fd00:77::10/128".parse().expect("a vip"));
             }
             s.relay_limit = relay_limit;
-            s.tunable.min_hold = ms(hold);
-            s.tunable.failback = failback;
+            s.reloadable.min_hold = ms(hold);
+            s.reloadable.failback = failback;
             if failback {
                 s.members[1].priority = 200;
             }
@@ -131,24 +131,24 @@ impl Chaos {
 
     fn reload(&mut self) {
         let dice = &mut self.dice;
-        let (failback, min_hold) = (self.w.settings.tunable.failback, self.w.settings.tunable.min_hold);
+        let (failback, min_hold) = (self.w.settings.reloadable.failback, self.w.settings.reloadable.min_hold);
         let all = ["rtb-1", "rtb-2", "rtb-3"].map(table);
-        let tunable = Tunable {
-            routing: Routing::Single,
+        let tunable = ReloadableSettings {
+            routing: RoutingMode::Single,
             table_zones: Default::default(),
-            own: self.w.settings.tunable.own.clone(),
+            own_description: self.w.settings.reloadable.own_description.clone(),
             tables: all.into_iter().filter(|_| !dice.one_in(3)).collect(),
             create_missing: dice.one_in(2),
-            reconcile: secs(1 + dice.below(10)),
-            on_quorum_loss: dice.pick(&[OnQuorumLoss::Hold, OnQuorumLoss::Release]),
+            reconcile_interval: secs(1 + dice.below(10)),
+            on_quorum_loss: dice.pick(&[QuorumLossPolicy::Hold, QuorumLossPolicy::Release]),
             failback: failback && !dice.one_in(50),
             min_hold: if dice.one_in(4) { ms(dice.below(1000)) } else { min_hold },
-            on_unreachable: self.w.settings.tunable.on_unreachable,
+            on_unreachable: self.w.settings.reloadable.on_unreachable,
             service_ports: Default::default(),
             required_backends: Default::default(),
-            shutdown_wait: self.w.settings.tunable.shutdown_wait,
+            shutdown_wait: self.w.settings.reloadable.shutdown_wait,
         };
-        self.w.event(Event::Configured(tunable));
+        self.w.event(Event::ConfigReloaded(tunable));
     }
 
     fn change_raft_view(&mut self) {
@@ -162,19 +162,19 @@ impl Chaos {
         self.w.raft(|v| {
             v.term = Term(v.term.0.max(newest.0) + up);
             (v.role, v.leader) = match who {
-                0 => (Role::Candidate, None),
-                1 => (Role::Follower, Some(B)),
-                2 => (Role::Learner, None),
-                _ => (Role::Leader, Some(me)),
+                0 => (RaftRole::Candidate, None),
+                1 => (RaftRole::Follower, Some(B)),
+                2 => (RaftRole::Learner, None),
+                _ => (RaftRole::Leader, Some(me)),
             };
-            v.configs = match joint {
+            v.voter_sets = match joint {
                 0 => vec![[ME, B, C].into(), [ME, C, Incarnation(4)].into()],
                 1 => vec![[ME, C].into()],
                 _ => vec![[ME, B, C].into()],
             };
-            v.membership += u64::from(joint < 2);
-            v.removed = gone.then_some(v.membership);
-            v.heard = Some(now);
+            v.membership_version += u64::from(joint < 2);
+            v.removal_index = gone.then_some(v.membership_version);
+            v.last_append_at = Some(now);
             v.last_index += if lag { 40 } else { 0 };
         });
     }
@@ -222,9 +222,9 @@ impl Chaos {
         let term = Term(self.w.view.term.0.max(self.newest.0) + 1);
         if self.dice.one_in(3) && self.w.ledger.claim.as_ref().is_some_and(|c| !c.done) {
             let claim = self.w.ledger.claim.clone().expect("a claim");
-            let moved = Command::Moved {
+            let moved = LedgerCommand::Moved {
                 epoch: claim.epoch,
-                phases: Phases::default(),
+                phases: MovePhases::default(),
                 total_us: 1,
                 in_sync: self.dice.one_in(2),
                 request_ids: vec![],
@@ -247,40 +247,44 @@ impl Chaos {
 
     fn change_health(&mut self) {
         let health = self.random_health();
-        self.w
-            .event(Event::Health(vipd_model::Checkup { is_frozen: health.is_unhealthy(), ..health.into() }));
+        self.w.event(Event::Health(vipd_model::HealthSummary {
+            is_frozen: health.is_unhealthy(),
+            ..health.into()
+        }));
     }
 
     fn deliver_report(&mut self) {
         let health = self.random_health();
         let dice = &mut self.dice;
-        let peer = Peer {
-            reachable: !dice.one_in(4),
+        let peer = PeerReport {
+            is_reachable: !dice.one_in(4),
             health,
             applied: dice.below(200),
-            quarantined: dice.one_in(10),
+            is_quarantined: dice.one_in(10),
             ineligible: dice.one_in(4).then(|| "drained".to_owned()),
             eni: None,
             has_addresses: false,
             serves_some: false,
             proxies_down: None,
-            refused: Default::default(),
-            reached: dice.one_in(16).then_some(self.w.now),
-            cut_off: dice.one_in(8).then(|| "no way".to_owned()),
-            denied: dice.one_in(8).then(|| (table("rtb-2"), "no".to_owned())).into_iter().collect(),
-            says: dice.one_in(2).then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
+            refused_vips: Default::default(),
+            ec2_reached_at: dice.one_in(16).then_some(self.w.now),
+            ec2_problem: dice.one_in(8).then(|| "no way".to_owned()),
+            denied_resources: dice.one_in(8).then(|| (table("rtb-2"), "no".to_owned())).into_iter().collect(),
+            self_description: dice
+                .one_in(2)
+                .then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
             relay: dice.one_in(2).then(|| RelayReport {
                 problem: None,
-                open: dice.below(3),
+                open_connections: dice.below(3),
                 unreached: dice.one_in(8).then(|| name(dice.pick(&["a", "b", "c"]))).into_iter().collect(),
                 is_idle: dice.one_in(2),
             }),
-            disk: None,
+            disk_problem: None,
             healthy_peers: Default::default(),
-            ..Peer::default()
+            ..PeerReport::default()
         };
         let who = dice.pick(&["b", "c"]);
-        self.w.event(Event::Peer(name(who), peer));
+        self.w.event(Event::PeerReported(name(who), peer));
     }
 
     fn request_member_change(&mut self) {
@@ -290,27 +294,27 @@ impl Chaos {
         let who = name(self.dice.pick(&["a", "b", "c", "d"]));
         let new = member(self.dice.pick(&["b", "d", "e"]), 100);
         let what = match self.dice.below(4) {
-            0 => MemberChange::Add(new),
-            1 => MemberChange::Promote(who),
-            2 => MemberChange::Remove(who),
-            _ => MemberChange::Replace { old: who, new },
+            0 => MembershipRequest::Add(new),
+            1 => MembershipRequest::Promote(who),
+            2 => MembershipRequest::Remove(who),
+            _ => MembershipRequest::Replace { old: who, new },
         };
         self.requests += 1;
-        let while_paused = self.dice.pick(&[WhilePaused::Refuse, WhilePaused::Move]);
+        let while_paused = self.dice.pick(&[PausePolicy::Refuse, PausePolicy::Move]);
         let deadline = self.w.now + ms(self.dice.below(3000));
-        let (id, what) = (RequestId(self.requests), Requested::Members(what));
-        self.w.event(Event::Requested(Request {
+        let (id, what) = (RequestId(self.requests), RequestedAction::Members(what));
+        self.w.event(Event::Requested(ControlRequest {
             id,
-            what,
-            while_paused,
-            is_forced: while_paused == WhilePaused::Move,
+            action: what,
+            pause_policy: while_paused,
+            is_forced: while_paused == PausePolicy::Move,
             deadline,
         }));
     }
 
     fn end_member_change(&mut self) {
         if self.w.member_change.take().is_some() {
-            let outcome = if self.dice.one_in(2) { Ok(()) } else { Err(Refusal::Changing) };
+            let outcome = if self.dice.one_in(2) { Ok(()) } else { Err(RequestRefusal::ChangeInProgress) };
             self.w.event(Event::MembersChanged(outcome));
         }
     }
@@ -357,17 +361,17 @@ impl Chaos {
         observed
     }
 
-    fn random_target(&mut self) -> Observed {
+    fn random_target(&mut self) -> ObservedRoute {
         self.dice.pick(&[
             at("eni-a"),
             at("eni-b"),
-            Observed::Active(None),
-            Observed::Blackhole(Some(eni("eni-b"))),
-            Observed::Missing,
+            ObservedRoute::Active(None),
+            ObservedRoute::Blackhole(Some(eni("eni-b"))),
+            ObservedRoute::Missing,
             at("eni-b"),
-            Observed::Active(None),
+            ObservedRoute::Active(None),
             // This member's own interface is gone, which makes it hand over (fault 41).
-            Observed::Blackhole(Some(eni("eni-a"))),
+            ObservedRoute::Blackhole(Some(eni("eni-a"))),
         ])
     }
 
@@ -376,9 +380,9 @@ impl Chaos {
             return;
         }
         let outcome = match self.dice.below(6) {
-            0 => Outcome::Refused(timeout()),
-            1 => Outcome::Fenced(Fenced::Closed),
-            2 => Outcome::Unknown(timeout()),
+            0 => SwapOutcome::Refused(timeout()),
+            1 => SwapOutcome::Fenced(FencingReason::Closed),
+            2 => SwapOutcome::Unknown(timeout()),
             _ => done(),
         };
         let (swap, permit) = self.w.air.remove(0);
@@ -401,12 +405,12 @@ impl Chaos {
         let who = name(self.dice.pick(&["a", "a", "b", "c", "x"]));
         // Undrains and resumes are more likely than drains and pauses. Otherwise soon no member could own the VIP.
         let what = match self.dice.below(10) {
-            0 => Directive::Drain(who),
-            1..=5 => Directive::Undrain(who),
-            6 => Directive::Pause,
-            _ => Directive::Resume,
+            0 => OperatorOrder::Drain(who),
+            1..=5 => OperatorOrder::Undrain(who),
+            6 => OperatorOrder::Pause,
+            _ => OperatorOrder::Resume,
         };
-        let while_paused = self.dice.pick(&[WhilePaused::Refuse, WhilePaused::Move]);
+        let while_paused = self.dice.pick(&[PausePolicy::Refuse, PausePolicy::Move]);
         self.w.order(self.requests, what, while_paused);
     }
 
@@ -425,21 +429,29 @@ impl Chaos {
         let dice = &mut self.dice;
         let now = self.w.now;
         let mut probed = |who| {
-            let state = HostState {
+            let state = ProbedHostState {
                 has_address: dice.one_in(2),
                 has_traffic: dice.one_in(2),
-                ..HostState::default()
+                ..ProbedHostState::default()
             };
             let heard = now.before(dice.pick(&[ms(0), ms(0), secs(3), secs(20)]));
-            (name(who), Probed { asked: now, heard, state: (!dice.one_in(4)).then_some(state), misses: 3 })
+            (
+                name(who),
+                TunnelProbeResult {
+                    sent_at: now,
+                    heard_at: heard,
+                    state: (!dice.one_in(4)).then_some(state),
+                    misses: 3,
+                },
+            )
         };
         let view = RelayView {
             reset_total: 0,
             has_started: true,
-            probed: [probed("b"), probed("c")].into(),
+            tunnel_probes: [probed("b"), probed("c")].into(),
             problem: dice.one_in(6).then(|| "no device".to_owned()),
             connections: dice.pick(&[None, Some((now, 0)), Some((now, 3))]),
-            entered: dice.one_in(2).then_some(now),
+            last_packet_at: dice.one_in(2).then_some(now),
             has_traffic: dice.one_in(4),
             is_stalled: dice.one_in(8),
         };
@@ -449,7 +461,7 @@ impl Chaos {
     fn request_transfer(&mut self) {
         self.requests += 1;
         let to = self.dice.pick(&[None, Some("a"), Some("b"), Some("c"), Some("x")]);
-        let mode = self.dice.pick(&[TransferMode::Do, TransferMode::Do, TransferMode::DryRun]);
+        let mode = self.dice.pick(&[TransferMode::Execute, TransferMode::Execute, TransferMode::DryRun]);
         self.w.ask(self.requests, to, mode);
     }
 }
@@ -459,16 +471,21 @@ fn kind_of(effect: &Effect) -> &'static str {
         Effect::Gate(Some(_)) => "gate opens",
         Effect::Gate(None) => "gate closes",
         Effect::ReadZones
-        | Effect::Propose(Command::AllUpgraded | Command::Assign { .. } | Command::Confirm { .. }) => "zones",
-        Effect::Propose(Command::Claim { .. }) => "claim",
-        Effect::Propose(Command::Intent { .. }) => "intent",
-        Effect::Propose(Command::Outcome { .. }) => "outcome",
-        Effect::Propose(Command::Moved { .. }) => "moved",
-        Effect::Propose(Command::Handover { .. }) => "handover",
-        Effect::Propose(Command::Recall { .. }) => "recall",
-        Effect::Propose(Command::Calm { .. }) => "calm",
+        | Effect::Propose(
+            LedgerCommand::AllUpgraded | LedgerCommand::Assign { .. } | LedgerCommand::Confirm { .. },
+        ) => "zones",
+        Effect::Propose(LedgerCommand::Claim { .. }) => "claim",
+        Effect::Propose(LedgerCommand::Intent { .. }) => "intent",
+        Effect::Propose(LedgerCommand::Outcome { .. }) => "outcome",
+        Effect::Propose(LedgerCommand::Moved { .. }) => "moved",
+        Effect::Propose(LedgerCommand::Handover { .. }) => "handover",
+        Effect::Propose(LedgerCommand::Recall { .. }) => "recall",
+        Effect::Propose(LedgerCommand::Calm { .. }) => "calm",
         Effect::Propose(
-            Command::Drain { .. } | Command::Undrain { .. } | Command::Pause { .. } | Command::Resume,
+            LedgerCommand::Drain { .. }
+            | LedgerCommand::Undrain { .. }
+            | LedgerCommand::Pause { .. }
+            | LedgerCommand::Resume,
         ) => "order",
         Effect::ReadRoutes => "look",
         Effect::Swap(..) => "swap",
@@ -478,22 +495,24 @@ fn kind_of(effect: &Effect) -> &'static str {
         Effect::RenewAddress(_) => "renew address",
         Effect::Transfer(_) => "transfer",
         Effect::Campaign { .. } => "campaign",
-        Effect::Change(Change::Finish) => "finish",
-        Effect::Change(Change::Describe(..)) => "describe",
-        Effect::Change(_) => "change",
-        Effect::Answer(_, Ok(Answer::Kept)) => "kept",
-        Effect::Answer(_, Ok(_)) => "answer",
-        Effect::Answer(_, Err(Refusal::CalledOff(..))) => "called off",
-        Effect::Answer(_, Err(Refusal::Elsewhere(..))) => "elsewhere",
-        Effect::Answer(_, Err(_)) => "refused",
-        Effect::Report(Notice::Repair { .. }) => "repair",
-        Effect::Report(Notice::HandingOver { why, .. }) if why.reason.starts_with("failback") => "failback",
+        Effect::ChangeMembership(MembershipChange::LeaveJointConsensus) => "finish",
+        Effect::ChangeMembership(MembershipChange::UpdateDescription(..)) => "describe",
+        Effect::ChangeMembership(_) => "change",
+        Effect::Respond(_, Ok(ControlResponse::Applied)) => "kept",
+        Effect::Respond(_, Ok(_)) => "answer",
+        Effect::Respond(_, Err(RequestRefusal::HandoverCancelled(..))) => "called off",
+        Effect::Respond(_, Err(RequestRefusal::OtherMemberElected(..))) => "elsewhere",
+        Effect::Respond(_, Err(_)) => "refused",
+        Effect::Notify(LogNotice::Repair { .. }) => "repair",
+        Effect::Notify(LogNotice::HandingOver { why, .. }) if why.reason.starts_with("failback") => {
+            "failback"
+        }
         Effect::LimitAddress(..) => "limit address",
-        Effect::Relay(_) | Effect::Probe(_) | Effect::Announce => "relay",
+        Effect::Relay(_) | Effect::Probe(_) | Effect::PublishReport => "relay",
         Effect::HoldElections(_) => "hold elections",
         Effect::RestoreAddress(_) => "restore address",
-        Effect::FallSilent { .. } => "fall silent",
-        Effect::Report(_) => "story",
+        Effect::PauseHeartbeats { .. } => "fall silent",
+        Effect::Notify(_) => "story",
         Effect::Exit(_) => "exit",
     }
 }

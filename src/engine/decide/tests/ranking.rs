@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Cause;
+use crate::ledger::SwitchoverCause;
 use vipd_model::*;
 
 /// The state of a member. The owner has two VIPs and two tables.
@@ -24,7 +24,7 @@ use State::*;
 const STATES: [State; 9] = [Well, Unknown, Absent, OneVip, Unhealthy, OneTable, CutOff, SlowDisk, HungDisk];
 
 /// Each row is a state of the owner, and each column a state of the other member, both in the order of `STATES`. The
-/// owner leaves with `Cause::Health` at `H` and with `Cause::Ineligible` at `I`, and stays at a dot.
+/// owner leaves with `SwitchoverCause::Health` at `H` and with `SwitchoverCause::Ineligible` at `I`, and stays at a dot.
 const LEAVES: [&str; 9] = [
     ".........", // Well
     ".........", // Unknown
@@ -50,11 +50,11 @@ fn health(state: State) -> Health {
     }
 }
 
-fn disk(state: State) -> Disk {
+fn disk(state: State) -> DiskMeasurements {
     match state {
-        SlowDisk => Disk { sync: ms(500), ..Disk::default() },
-        HungDisk => Disk { pending: secs(10), ..Disk::default() },
-        _ => Disk::default(),
+        SlowDisk => DiskMeasurements { sync: ms(500), ..DiskMeasurements::default() },
+        HungDisk => DiskMeasurements { pending: secs(10), ..DiskMeasurements::default() },
+        _ => DiskMeasurements::default(),
     }
 }
 
@@ -77,11 +77,11 @@ fn owner(state: State) -> World {
 fn report(w: &mut World, state: State) {
     let now = w.now;
     w.peer("b", |p| {
-        (p.health, p.disk, p.reached) = (health(state), disk(state).problem(), Some(now));
+        (p.health, p.disk_problem, p.ec2_reached_at) = (health(state), disk(state).problem(), Some(now));
         match state {
-            OneVip => (p.health, p.serves_some, p.refused) = (health(Unhealthy), true, [v6()].into()),
-            OneTable => p.denied = [(table("rtb-2"), "not allowed".into())].into(),
-            CutOff => p.cut_off = Some("no answer".into()),
+            OneVip => (p.health, p.serves_some, p.refused_vips) = (health(Unhealthy), true, [v6()].into()),
+            OneTable => p.denied_resources = [(table("rtb-2"), "not allowed".into())].into(),
+            CutOff => p.ec2_problem = Some("no answer".into()),
             _ => {}
         }
     });
@@ -94,8 +94,8 @@ fn verdict(ours: State, theirs: State) -> char {
     w.run_by(ms(100), ms(100));
     match w.ledger.handover.as_ref().map(|_| w.cause()) {
         None => '.',
-        Some(Cause::Health) => 'H',
-        Some(Cause::Ineligible) => 'I',
+        Some(SwitchoverCause::Health) => 'H',
+        Some(SwitchoverCause::Ineligible) => 'I',
         Some(_) => '?',
     }
 }
@@ -121,23 +121,26 @@ fn a_bad_disk_outweighs_priority() {
 fn a_transfer_to_a_hung_disk_is_refused() {
     let mut w = World::steady();
     report(&mut w, HungDisk);
-    w.ask(1, Some("b"), TransferMode::Do);
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Disk(name("b"), DiskProblem::Stalled(secs(10)))))]);
+    w.ask(1, Some("b"), TransferMode::Execute);
+    assert_eq!(
+        w.answers,
+        [(RequestId(1), Err(RequestRefusal::Disk(name("b"), DiskProblem::Stalled(secs(10)))))]
+    );
 }
 
 #[test]
 fn a_slow_disk_is_not_in_service() {
     let mut w = World::steady();
-    assert_eq!(w.engine.not_in_service(true, false), None);
+    assert_eq!(w.engine.why_not_in_service(true, false), None);
     w.event(Event::Disk(disk(SlowDisk)));
-    assert_eq!(w.engine.not_in_service(true, false), Some(DiskProblem::Slow(ms(500)).to_string()));
+    assert_eq!(w.engine.why_not_in_service(true, false), Some(DiskProblem::Slow(ms(500)).to_string()));
 }
 
 #[test]
 fn a_slow_target_gets_five_syncs_more() {
     let mut w = World::steady();
     report(&mut w, SlowDisk);
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(ms(2_850));
     assert_eq!(w.transfers(), [B]);
     w.run(ms(100));

@@ -6,20 +6,21 @@ use super::host_notices::notice;
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
-use vipd_model::PartState::Served;
+use crate::ledger::{LedgerCommand, SwitchoverCause};
+use vipd_model::ServicePartState::Served;
 use vipd_model::*;
 
 /// One line for each move that the journal has got: the target, the reason, and the members that were passed over.
 fn journal(w: &World) -> Vec<String> {
-    let line = |to: &Name, why: &Rationale| format!("{to} | {} | {}", why.reason, why.passed_over.join("; "));
+    let line =
+        |to: &Name, why: &MoveRationale| format!("{to} | {} | {}", why.reason, why.passed_over.join("; "));
     let of_effect = |(_, effect): &(Time, Effect)| match effect {
-        Effect::Report(
-            Notice::HandingOver { to, why }
-            | Notice::NotClaiming { to: Some(to), why }
-            | Notice::Reassigned { to, why, .. },
+        Effect::Notify(
+            LogNotice::HandingOver { to, why }
+            | LogNotice::NotClaiming { to: Some(to), why }
+            | LogNotice::Reassigned { to, why, .. },
         ) => Some(line(to, why)),
-        Effect::Report(Notice::Owning { passed_over, .. }) => {
+        Effect::Notify(LogNotice::Owning { passed_over, .. }) => {
             Some(format!("claim | {}", passed_over.join("; ")))
         }
         _ => None,
@@ -33,13 +34,16 @@ fn last_reason(w: &World) -> &str {
 
 #[test]
 fn a_handover_names_what_speaks_against_the_other_member() {
-    type Change = fn(&mut Peer);
+    type Change = fn(&mut PeerReport);
     let cases: [(Change, &str); 5] = [
         (|b| b.declared = expected(UNBOUND), "b would serve the clients worse: it lacks port 8080"),
         (dead, "b is unhealthy"),
         (|b| b.is_full = true, "b would serve the clients worse: its HAProxy is at maxconn"),
-        (|b| b.notice = Some(notice(NoticeKind::Termination)), "b cannot take the clients: AWS is going"),
-        (|b| b.disk = Some(DiskProblem::Full(0)), "b is acceptable too, but its disk is slow or full"),
+        (|b| b.notice = Some(notice(HostNoticeKind::Termination)), "b cannot take the clients: AWS is going"),
+        (
+            |b| b.disk_problem = Some(DiskProblem::Full(0)),
+            "b is acceptable too, but its disk is slow or full",
+        ),
     ];
     for (change, words) in cases {
         let mut w = World::steady();
@@ -56,7 +60,7 @@ fn a_handover_names_what_speaks_against_the_other_member() {
 fn a_tie_names_the_priority() {
     let mut w = World::steady_with(|setup| setup.members[2].priority = 200);
     w.forget();
-    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
     w.apply_next();
     assert_eq!(journal(&w), ["c | a is drained | b is acceptable too, but it has a lower priority"]);
 }
@@ -66,7 +70,7 @@ fn only_a_failover_names_the_other_members() {
     for (is_failover, words) in [(true, "b does not answer; c has not won the election"), (false, "")] {
         let mut w = World::new();
         w.claimed_by("b", 1, &[]);
-        w.peer("b", |b| b.reachable = false);
+        w.peer("b", |b| b.is_reachable = false);
         w.lead(2);
         // The record of a handover can arrive after the election.
         if !is_failover {
@@ -81,8 +85,8 @@ fn only_a_failover_names_the_other_members() {
 fn a_leader_that_declines_names_the_other_members() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.peer("b", |b| b.reachable = false);
-    w.apply(Term(1), &Command::Drain { member: name("a") });
+    w.peer("b", |b| b.is_reachable = false);
+    w.apply(Term(1), &LedgerCommand::Drain { member: name("a") });
     w.lead(2);
     assert_eq!(journal(&w), ["c | it is drained | b does not answer"]);
 }
@@ -133,15 +137,22 @@ fn a_new_table_is_not_blamed_on_the_owner() {
 
 #[test]
 fn an_elastic_ip_that_follows_the_vip_has_the_reason_of_that_move() {
-    let mut w = group_with(Routing::Single);
+    let mut w = group_with(RoutingMode::Single);
     w.forget();
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
-    let reason = Cause::Return.reason(&name("b"), "port 8080, which the clients had on a");
+    let reason = SwitchoverCause::Return.reason(&name("b"), "port 8080, which the clients had on a");
     let (from, to, cause) = (name("b"), name("a"), Some(reason.cause));
     w.apply(
         Term(2),
-        &Command::Handover { from, to, term: Term(2), reason: reason.text.clone(), cause, at: WallMs(0) },
+        &LedgerCommand::Handover {
+            from,
+            to,
+            term: Term(2),
+            reason: reason.text.clone(),
+            cause,
+            at: WallMs(0),
+        },
     );
     w.lead(3);
     w.settle();
@@ -156,7 +167,7 @@ fn a_cancelled_move_says_so() {
     w.hands.swap = false;
     w.reports("b", dead);
     w.run(ms(700));
-    w.finish(&route::Outcome::Refused(route::CloudError::Throttled { action: "ReplaceRoute" }));
+    w.finish(&route::SwapOutcome::Refused(route::CloudError::Throttled { action: "ReplaceRoute" }));
     w.reports("b", |_| {});
     w.run(secs(1));
     assert_eq!(last_reason(&w), "the move is cancelled while the last read still shows b");
@@ -165,14 +176,14 @@ fn a_cancelled_move_says_so() {
 #[test]
 fn three_hundred_tables_share_two_lines() {
     let mut w = World::zonal_with(|setup| {
-        setup.tunable.tables = (0..300).map(|n| table(&format!("rtb-{n:03}"))).collect();
-        setup.tunable.table_zones =
-            setup.tunable.tables.iter().map(|id| (id.clone(), Some(name("zb")))).collect();
+        setup.reloadable.tables = (0..300).map(|n| table(&format!("rtb-{n:03}"))).collect();
+        setup.reloadable.table_zones =
+            setup.reloadable.tables.iter().map(|id| (id.clone(), Some(name("zb")))).collect();
     });
     w.lead(1);
     w.run_by(secs(5), ms(50));
     w.forget();
-    w.apply(Term(1), &Command::Drain { member: name("b") });
+    w.apply(Term(1), &LedgerCommand::Drain { member: name("b") });
     w.run_by(secs(1), ms(50));
     let lines = journal(&w);
     assert!(lines.len() == 2 && lines.iter().all(|line| line.len() < 300), "{lines:#?}");
@@ -181,10 +192,10 @@ fn three_hundred_tables_share_two_lines() {
 #[test]
 fn a_pause_holds_a_return() {
     let held = |w: &mut World, term| {
-        w.apply(Term(term), &Command::Pause { at: WallMs(1) });
+        w.apply(Term(term), &LedgerCommand::Pause { at: WallMs(1) });
         w.run(secs(15));
-        let line = |held: &Staying| {
-            format!("{} on {}: {}; {}", held.resources.len(), held.on, held.motive, held.why)
+        let line = |held: &StayingClients| {
+            format!("{} on {}: {}; {}", held.resources.len(), held.member, held.motive, held.why)
         };
         Vec::from_iter(w.engine.held_moves(w.now).iter().map(line))
     };
@@ -194,12 +205,12 @@ fn a_pause_holds_a_return() {
     w.reports("b", |_| {});
     assert_eq!(held(&mut w, 1), ["1 on a: a has stood in for another member; the cluster is paused"]);
     let mut w =
-        World::failed_over_with(|setup| (setup.tunable.failback, setup.members[1].priority) = (true, 200));
+        World::failed_over_with(|setup| (setup.reloadable.failback, setup.members[1].priority) = (true, 200));
     assert_eq!(held(&mut w, 2), ["0 on a: failback: b has priority 200, a has 100; the cluster is paused"]);
 
     let mut w = World::in_zones();
     assert!(held(&mut w, 1).is_empty());
-    w.apply(Term(1), &Command::Drain { member: name("b") });
+    w.apply(Term(1), &LedgerCommand::Drain { member: name("b") });
     assert!(w.engine.held_moves(w.now).is_empty(), "the table leaves in spite of the pause");
 }
 
@@ -213,6 +224,6 @@ fn only_a_new_entry_changes_the_routing() {
         w.event(Event::Applied { ledger: single.clone().into(), index: 1 });
         let effects =
             w.event(Event::Applied { ledger: zonal.clone().into(), index: zonal.assignment.version });
-        assert_eq!(effects.contains(&Effect::Report(Notice::Routing(Routing::Zonal))), is_news);
+        assert_eq!(effects.contains(&Effect::Notify(LogNotice::RoutingChanged(RoutingMode::Zonal))), is_news);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Cause;
+use crate::ledger::SwitchoverCause;
 use vipd_model::*;
 
 const BOTH: &[u16] = &[80, 443];
@@ -12,14 +12,17 @@ fn set(ports: &[u16]) -> PortSet {
 }
 
 /// Returns the result of probing both ports of a member. All are open except `closed`.
-fn with_closed(closed: &[u16]) -> Contact {
+fn with_closed(closed: &[u16]) -> PeerContact {
     let open = BOTH.iter().copied().filter(|port| !closed.contains(port)).collect();
-    Contact { ports: Ports { open, closed: set(closed), ..Ports::default() }, ..Contact::default() }
+    PeerContact {
+        ports: ProbedPorts { open, closed: set(closed), ..ProbedPorts::default() },
+        ..PeerContact::default()
+    }
 }
 
 impl World {
     /// Delivers a report from `observer` with its probes of this member (`here`) and of the third member (`there`).
-    fn observes(&mut self, observer: &str, here: Contact, there: Contact) {
+    fn observes(&mut self, observer: &str, here: PeerContact, there: PeerContact) {
         let third = if observer == "b" { "c" } else { "b" };
         self.peer(observer, |peer| peer.contacts = [(name("a"), here), (name(third), there)].into());
     }
@@ -31,10 +34,10 @@ impl World {
     }
 
     fn show_handshakes(&mut self, handshakes: &[u16]) {
-        self.event(Event::Probed(ProbeView {
+        self.event(Event::PortsProbed(PortProbeView {
             own_ports: BOTH.iter().map(|port| ([10, 0, 1, 10], *port).into()).collect(),
             handshakes: Some(set(handshakes)),
-            ..ProbeView::default()
+            ..PortProbeView::default()
         }));
     }
 
@@ -69,7 +72,7 @@ fn the_verdict_follows_probes_and_handshakes() {
         w.show_handshakes(handshakes);
         w.both_observe(here, there);
         assert_eq!(w.verdict_after_the_limit(), expected, "{case:?}");
-        assert_eq!(w.engine.fitness().is_unhealthy(), expected == Some(Unreachable), "{case:?}");
+        assert_eq!(w.engine.effective_health().is_unhealthy(), expected == Some(Unreachable), "{case:?}");
     }
 }
 
@@ -79,14 +82,15 @@ fn one_open_port_serves_some_clients() {
         let mut w = World::with_ports(|_| {});
         w.both_observe(closed, &[]);
         assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
-        assert_eq!(w.engine.serves_some(), serves_some);
+        assert_eq!(w.engine.serves_some_clients(), serves_some);
     }
 }
 
 #[test]
 fn one_observer_moves_nothing() {
     // The other observer reaches the port, or sends no probes.
-    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(PortFinding::Unconfirmed))]
+    for (other, expected) in
+        [(with_closed(&[]), None), (PeerContact::default(), Some(PortFinding::Unconfirmed))]
     {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));
@@ -98,19 +102,19 @@ fn one_observer_moves_nothing() {
 #[test]
 fn maxconn_or_the_policy_keeps_the_clients() {
     let mut w = World::with_ports(|_| {});
-    w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+    w.event(Event::Health(HealthSummary { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.both_observe(BOTH, &[]);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
 
-    let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Report);
+    let mut w = World::with_ports(|setup| setup.reloadable.on_unreachable = UnreachablePortPolicy::Report);
     w.both_observe(BOTH, &[]);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Reported));
-    assert!(!w.engine.fitness().is_unhealthy());
+    assert!(!w.engine.effective_health().is_unhealthy());
 }
 
 #[test]
 fn probes_can_be_switched_off() {
-    let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Off);
+    let mut w = World::with_ports(|setup| setup.reloadable.on_unreachable = UnreachablePortPolicy::Off);
     w.peer("b", |peer| peer.service_ports = vec![([10, 0, 2, 10], 443).into()]);
     assert!(w.engine.service_ports().is_empty());
     assert_eq!(w.told(|effect| matches!(effect, Effect::Probe(_))).len(), 0);
@@ -122,7 +126,7 @@ fn the_verdict_outlasts_restarted_observers() {
     w.both_observe(BOTH, &[]);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     for observer in ["b", "c"] {
-        w.observes(observer, Contact::default(), with_closed(&[]));
+        w.observes(observer, PeerContact::default(), with_closed(&[]));
     }
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     w.observes("b", with_closed(&[]), with_closed(&[]));
@@ -142,7 +146,10 @@ fn a_port_opening_host_by_host_moves_nothing() {
 #[test]
 fn a_port_unanswered_elsewhere_confirms_nothing() {
     let mut w = World::with_ports(|_| {});
-    let only_80 = Contact { ports: Ports { open: set(&[80]), ..Ports::default() }, ..Contact::default() };
+    let only_80 = PeerContact {
+        ports: ProbedPorts { open: set(&[80]), ..ProbedPorts::default() },
+        ..PeerContact::default()
+    };
     for (observer, third) in [("b", "c"), ("c", "b")] {
         w.peer(observer, |peer| {
             peer.contacts = [(name("a"), with_closed(&[443])), (name(third), only_80)].into();
@@ -156,7 +163,7 @@ fn a_port_unanswered_elsewhere_confirms_nothing() {
 fn a_witness_is_the_second_observer() {
     for (closed_at_b, expected) in [(&[][..], PortFinding::Unreachable), (BOTH, PortFinding::Unconfirmed)] {
         let mut w = World::with_ports(|setup| setup.members[2].witness = true);
-        w.observes("b", with_closed(BOTH), Contact::default());
+        w.observes("b", with_closed(BOTH), PeerContact::default());
         w.observes("c", with_closed(BOTH), with_closed(closed_at_b));
         assert_eq!(w.verdict_after_the_limit(), Some(expected));
     }
@@ -165,7 +172,10 @@ fn a_witness_is_the_second_observer() {
 #[test]
 fn a_port_unanswered_only_here_is_unreachable() {
     let mut w = World::with_ports(|_| {});
-    let never = Contact { ports: Ports { unanswered: set(BOTH), ..Ports::default() }, ..Contact::default() };
+    let never = PeerContact {
+        ports: ProbedPorts { unanswered: set(BOTH), ..ProbedPorts::default() },
+        ..PeerContact::default()
+    };
     for observer in ["b", "c"] {
         w.observes(observer, never, with_closed(&[]));
     }
@@ -176,14 +186,14 @@ fn a_port_unanswered_only_here_is_unreachable() {
 fn observers_that_reach_nobody_prove_nothing() {
     let mut w = World::with_ports(|_| {});
     let ports = ["b", "c"].map(|other| (name(other), with_closed(&[]).ports)).into();
-    w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
+    w.event(Event::PortsProbed(PortProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, BOTH);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
 }
 
 #[test]
 fn only_the_named_ports_are_probed() {
-    let mut w = World::with_ports(|setup| setup.tunable.service_ports = [443].into());
+    let mut w = World::with_ports(|setup| setup.reloadable.service_ports = [443].into());
     let at_b = |port: u16| ([10, 0, 2, 10], port).into();
     w.peer("b", |peer| peer.service_ports = vec![at_b(443), at_b(9000)]);
     let plan = w.engine.probe_plan();
@@ -194,7 +204,7 @@ fn only_the_named_ports_are_probed() {
 fn a_derived_port_is_expected_once_reached() {
     let mut w = World::with_ports(|_| {});
     assert_eq!(w.engine.probe_plan().expected_ports, set(&[]));
-    w.observes("b", Contact::default(), with_closed(&[80]));
+    w.observes("b", PeerContact::default(), with_closed(&[80]));
     assert_eq!(w.engine.probe_plan().expected_ports, set(&[443]));
 }
 
@@ -202,20 +212,20 @@ fn a_derived_port_is_expected_once_reached() {
 fn the_verdict_outlasts_a_lost_observer() {
     let mut w = World::with_ports(|_| {});
     let ports = [(name("b"), with_closed(&[]).ports)].into();
-    w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
+    w.event(Event::PortsProbed(PortProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, &[]);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
     w.observes("b", with_closed(BOTH), with_closed(BOTH));
-    w.peer("c", |peer| peer.reachable = false);
+    w.peer("c", |peer| peer.is_reachable = false);
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
 }
 
 #[test]
 fn a_port_unanswered_everywhere_only_warns() {
     let mut w = World::with_ports(|_| {});
-    let ports = Ports { open: set(&[443]), unanswered: set(&[80]), ..Ports::default() };
+    let ports = ProbedPorts { open: set(&[443]), unanswered: set(&[80]), ..ProbedPorts::default() };
     for observer in ["b", "c"] {
-        let contact = Contact { ports, ..Contact::default() };
+        let contact = PeerContact { ports, ..PeerContact::default() };
         w.observes(observer, contact, contact);
     }
     assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unanswered));
@@ -239,10 +249,10 @@ fn a_repeatedly_unreachable_member_backs_off() {
     // Each case has how long the port stays open, whether the member then backs off, and why the VIP returns
     // afterwards.
     for (steady_for, backs_off, return_cause) in [
-        (secs(100), false, Cause::Stop),
-        (secs(1), false, Cause::Health),
-        (secs(1), true, Cause::Health),
-        (secs(400), false, Cause::Health),
+        (secs(100), false, SwitchoverCause::Stop),
+        (secs(1), false, SwitchoverCause::Health),
+        (secs(1), true, SwitchoverCause::Health),
+        (secs(400), false, SwitchoverCause::Health),
     ] {
         observe(&mut w, &[]);
         w.run_by(steady_for, ms(100));
@@ -260,15 +270,17 @@ fn a_repeatedly_unreachable_member_backs_off() {
 #[test]
 fn a_port_that_is_closed_everywhere_is_lacking_nowhere() {
     let mut w = World::with_ports(|setup| {
-        setup.tunable.service_ports = [80, 443].into();
-        setup.tunable.on_unreachable = OnUnreachable::Report;
+        setup.reloadable.service_ports = [80, 443].into();
+        setup.reloadable.on_unreachable = UnreachablePortPolicy::Report;
     });
-    let parts = [(Part::Port(443), PartState::Served)].into();
-    w.event(Event::Probed(ProbeView { parts, ..w.engine.contacts.view().clone() }));
-    for (closed_there, state) in [(&[][..], PartState::Lacking(Lack::Closed)), (&[443], PartState::Served)] {
+    let parts = [(ServicePart::Port(443), ServicePartState::Served)].into();
+    w.event(Event::PortsProbed(PortProbeView { parts, ..w.engine.contacts.view().clone() }));
+    for (closed_there, state) in
+        [(&[][..], ServicePartState::Lacking(PartFault::Closed)), (&[443], ServicePartState::Served)]
+    {
         w.both_observe(&[443], closed_there);
         w.run(ms(2_600));
         w.both_observe(&[443], closed_there);
-        assert_eq!(w.engine.declared().state(&Part::Port(443)), state);
+        assert_eq!(w.engine.declared().state(&ServicePart::Port(443)), state);
     }
 }

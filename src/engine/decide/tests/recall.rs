@@ -2,22 +2,22 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Command, Kind};
+use crate::ledger::{LedgerCommand, MoveKind};
 use vipd_model::*;
 
-fn unhealthy(peer: &mut Peer) {
+fn unhealthy(peer: &mut PeerReport) {
     peer.health = Health::Unhealthy("down".into());
 }
 
 fn recalls(w: &World) -> usize {
-    w.told(|e| matches!(e, Effect::Propose(Command::Recall { .. }))).len()
+    w.told(|e| matches!(e, Effect::Propose(LedgerCommand::Recall { .. }))).len()
 }
 
 /// Returns an owner whose ledger has a handover to b. b has just become unhealthy, and the recall is proposed.
 fn called_off() -> World {
     let mut w = World::steady();
     w.hands.apply = false;
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.peer("b", unhealthy);
     w.apply_next();
     assert!(w.open() && w.ledger.handover.is_some());
@@ -34,7 +34,7 @@ fn a_failover_after_a_recall_is_no_switchover() {
     assert_eq!(recalls(&w), 1, "a committed recall is not proposed again");
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
-    assert_eq!(w.claim().kind, Kind::Failover);
+    assert_eq!(w.claim().kind, MoveKind::Failover);
     assert_eq!(w.ledger.last_move().map(|m| m.reason.as_str()), Some("leader lost"));
 }
 
@@ -56,7 +56,7 @@ fn a_refused_or_lost_recall_is_proposed_again() {
 fn a_late_handover_entry_is_recalled_too() {
     let mut w = World::steady();
     w.hands.apply = false;
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.run(secs(1));
     assert_eq!(recalls(&w), 1, "it may be in the log already");
     w.log.pop_back();
@@ -75,7 +75,7 @@ fn an_old_recall_spares_the_next_handover() {
     w.acknowledge();
     w.peer("b", |_| {});
     // The member itself asks, because an operator's request would be rate-limited for a second.
-    w.ask_by(2, Some("b"), TransferMode::Do, RequestedBy::Member);
+    w.ask_by(2, Some("b"), TransferMode::Execute, MoveInitiator::Member);
     w.jump(ms(1));
     assert!(w.engine.is_handing_over() && w.transfers().is_empty());
     let (term, recall) = w.log.front().cloned().expect("the recall");
@@ -88,11 +88,11 @@ fn an_old_recall_spares_the_next_handover() {
 #[test]
 fn another_proposals_failure_cancels_nothing() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     let (_, mine) = w.log.back().cloned().expect("the record");
-    w.event(Event::ProposalFailed(Command::Calm { epoch: w.claim().epoch }));
-    if let Command::Handover { from, to, term, reason, .. } = mine {
-        w.event(Event::ProposalFailed(Command::Handover {
+    w.event(Event::ProposalFailed(LedgerCommand::Calm { epoch: w.claim().epoch }));
+    if let LedgerCommand::Handover { from, to, term, reason, .. } = mine {
+        w.event(Event::ProposalFailed(LedgerCommand::Handover {
             from,
             to,
             term,

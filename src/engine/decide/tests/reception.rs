@@ -2,25 +2,25 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::LedgerCommand;
 use vipd_model::*;
 
 #[test]
 fn a_verdict_follows_the_report() {
-    type Change = fn(&mut Peer);
-    let cases: [(Change, Reception); 12] = [
-        (|_| {}, Reception::Served),
-        (|p| p.port_finding = Some(PortFinding::Vetoed), Reception::Served),
-        (|p| p.port_finding = Some(PortFinding::Unanswered), Reception::Served),
-        (|p| p.port_finding = Some(PortFinding::BackingOff), Reception::PortClosed),
-        (|p| p.port_finding = Some(PortFinding::Unconfirmed), Reception::PortInDoubt),
-        (|p| p.port_finding = Some(PortFinding::Reported), Reception::PortClosed),
-        (|p| p.health = Health::Unhealthy("down".into()), Reception::Unhealthy),
-        (|p| p.health = Health::Absent("no socket".into()), Reception::NoSocket),
-        (|p| p.health = Health::Unknown("no access".into()), Reception::Unknown),
-        (|p| p.has_addresses = false, Reception::NoAddress),
-        (|p| p.ineligible = Some("no interface".into()), Reception::Ineligible),
-        (|p| p.reachable = false, Reception::Silent),
+    type Change = fn(&mut PeerReport);
+    let cases: [(Change, ClientReception); 12] = [
+        (|_| {}, ClientReception::Served),
+        (|p| p.port_finding = Some(PortFinding::Vetoed), ClientReception::Served),
+        (|p| p.port_finding = Some(PortFinding::Unanswered), ClientReception::Served),
+        (|p| p.port_finding = Some(PortFinding::BackingOff), ClientReception::PortClosed),
+        (|p| p.port_finding = Some(PortFinding::Unconfirmed), ClientReception::PortInDoubt),
+        (|p| p.port_finding = Some(PortFinding::Reported), ClientReception::PortClosed),
+        (|p| p.health = Health::Unhealthy("down".into()), ClientReception::Unhealthy),
+        (|p| p.health = Health::Absent("no socket".into()), ClientReception::NoSocket),
+        (|p| p.health = Health::Unknown("no access".into()), ClientReception::Unknown),
+        (|p| p.has_addresses = false, ClientReception::NoAddress),
+        (|p| p.ineligible = Some("no interface".into()), ClientReception::Ineligible),
+        (|p| p.is_reachable = false, ClientReception::Silent),
     ];
     let mut w = World::steady();
     for (change, expected) in cases {
@@ -38,24 +38,24 @@ fn a_verdict_follows_the_report() {
 #[test]
 fn a_drained_member_is_the_last_caller() {
     let mut w = World::steady();
-    w.apply(Term(2), &Command::Drain { member: name("c") });
-    w.peer("b", |p| p.reachable = false);
-    assert_eq!(w.engine.members().drained_caller(), None, "the owner reaches EC2");
+    w.apply(Term(2), &LedgerCommand::Drain { member: name("c") });
+    w.peer("b", |p| p.is_reachable = false);
+    assert_eq!(w.engine.members().drained_ec2_caller(), None, "the owner reaches EC2");
     w.looks_fail(secs(15), &unreachable());
-    assert_eq!(w.engine.members().drained_caller(), Some(&name("c")));
+    assert_eq!(w.engine.members().drained_ec2_caller(), Some(&name("c")));
     w.peer("b", |_| {});
-    assert_eq!(w.engine.members().drained_caller(), None, "b reaches EC2");
+    assert_eq!(w.engine.members().drained_ec2_caller(), None, "b reaches EC2");
 }
 
 #[test]
 fn the_probes_vouch_only_for_an_elastic_ip() {
-    type Change = fn(&mut Peer);
+    type Change = fn(&mut PeerReport);
     let cases: [(Change, bool); 5] = [
-        (|p| (p.reachable, p.has_exited, p.fails_clients) = (false, true, true), false),
-        (|p| (p.reachable, p.has_exited, p.are_all_proxies_down) = (false, true, true), false),
+        (|p| (p.is_reachable, p.has_exited, p.fails_clients) = (false, true, true), false),
+        (|p| (p.is_reachable, p.has_exited, p.are_all_proxies_down) = (false, true, true), false),
         (|p| p.ineligible = Some("the source/dest check is on".into()), true),
-        (|p| (p.reachable, p.has_exited) = (false, true), true),
-        (|p| (p.reachable, p.has_exited) = (false, false), false),
+        (|p| (p.is_reachable, p.has_exited) = (false, true), true),
+        (|p| (p.is_reachable, p.has_exited) = (false, false), false),
     ];
     for (change, can_serve) in cases {
         let mut w = World::steady();
@@ -63,12 +63,12 @@ fn the_probes_vouch_only_for_an_elastic_ip() {
         let mut members = w.engine.members();
         for is_open in [false, true] {
             for other in &mut members.others {
-                (other.knows_private_ips, other.contact) = (true, Contact::default());
+                (other.knows_private_ips, other.contact) = (true, PeerContact::default());
                 other.contact.ports.open = is_open.then_some(80_u16).into_iter().collect();
             }
             let b = members.named("b").expect("a member");
-            assert_eq!(members.reception(b, None) == Reception::Served, can_serve && is_open);
-            assert_ne!(members.reception(b, route("rtb-1").vip()), Reception::Served);
+            assert_eq!(members.reception(b, None) == ClientReception::Served, can_serve && is_open);
+            assert_ne!(members.reception(b, route("rtb-1").vip()), ClientReception::Served);
         }
     }
 }

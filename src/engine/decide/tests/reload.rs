@@ -6,14 +6,14 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-pub(super) fn current_tunable(w: &World) -> Tunable {
-    w.settings.tunable.clone()
+pub(super) fn current_tunable(w: &World) -> ReloadableSettings {
+    w.settings.reloadable.clone()
 }
 
-fn reload(w: &mut World, change: impl FnOnce(&mut Tunable)) -> Vec<Effect> {
+fn reload(w: &mut World, change: impl FnOnce(&mut ReloadableSettings)) -> Vec<Effect> {
     let mut tunable = current_tunable(w);
     change(&mut tunable);
-    w.event(Event::Configured(tunable))
+    w.event(Event::ConfigReloaded(tunable))
 }
 
 #[test]
@@ -36,9 +36,9 @@ fn a_new_table_is_read_and_swapped_at_once() {
 #[test]
 fn a_reload_can_allow_creating_routes() {
     let mut w = World::steady();
-    w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
+    w.cloud.routes.insert(route("rtb-1"), ObservedRoute::Missing);
     w.run(secs(30));
-    assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&Observed::Missing), "not allowed");
+    assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&ObservedRoute::Missing), "not allowed");
     reload(&mut w, |t| t.create_missing = true);
     w.run(ms(100));
     assert_eq!(w.cloud.routes.get(&route("rtb-1")), Some(&at("eni-a")));
@@ -72,7 +72,7 @@ fn a_reloaded_policy_applies_at_once() {
     w.hands.acknowledge = false;
     w.run(secs(60));
     assert_eq!(w.present, [vip()].into(), "hold");
-    reload(&mut w, |t| t.on_quorum_loss = OnQuorumLoss::Release);
+    reload(&mut w, |t| t.on_quorum_loss = QuorumLossPolicy::Release);
     w.run(ms(20));
     assert!(w.present.is_empty(), "release");
 
@@ -88,7 +88,7 @@ fn a_reloaded_policy_applies_at_once() {
 fn fault_61_a_reload_does_not_disturb_a_handover() {
     let mut w = World::steady();
     w.hands.apply = false;
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     assert!(w.engine.is_handing_over() && !w.open());
     reload(&mut w, |t| t.tables = vec![table("rtb-1")]);
     assert!(w.engine.is_handing_over() && !w.open(), "the gate stays closed");
@@ -97,7 +97,7 @@ fn fault_61_a_reload_does_not_disturb_a_handover() {
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &["rtb-1"]);
     w.end_move(true);
-    assert_matches!(w.answers.last(), Some((RequestId(1), Ok(Answer::Moved(_)))));
+    assert_matches!(w.answers.last(), Some((RequestId(1), Ok(ControlResponse::Moved(_)))));
 }
 
 #[test]

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
-use vipd_model::route::{CloudError, Outcome};
+use crate::ledger::LedgerCommand;
+use vipd_model::route::{CloudError, SwapOutcome};
 use vipd_model::*;
 
 fn intents(w: &World) -> Vec<Vec<RouteKey>> {
-    let of = |(_, c): &(Term, Command)| match c {
-        Command::Intent { routes, .. } => Some(routes.clone()),
+    let of = |(_, c): &(Term, LedgerCommand)| match c {
+        LedgerCommand::Intent { routes, .. } => Some(routes.clone()),
         _ => None,
     };
     w.log.iter().filter_map(of).collect()
@@ -55,7 +55,7 @@ fn an_intent_fits_into_one_entry() {
 #[test]
 fn blackholes_and_foreign_targets_are_repaired() {
     // The blackhole is b's, because one at the owner's own interface would cause a handover (fault 41).
-    for wrong in [Observed::Blackhole(Some(eni("eni-b"))), Observed::Active(None)] {
+    for wrong in [ObservedRoute::Blackhole(Some(eni("eni-b"))), ObservedRoute::Active(None)] {
         let mut w = World::steady();
         w.cloud.routes.insert(route("rtb-2"), wrong);
         w.forget();
@@ -87,14 +87,14 @@ fn a_failed_intent_is_proposed_again() {
     w.hands.apply = false;
     w.cloud.routes.insert(route("rtb-1"), at("eni-x"));
     w.until(|w| !w.log.is_empty());
-    w.event(Event::ProposalFailed(Command::Calm { epoch: w.claim().epoch }));
+    w.event(Event::ProposalFailed(LedgerCommand::Calm { epoch: w.claim().epoch }));
     assert!(
-        w.engine.wake(w.now) <= w.now + ms(10),
+        w.engine.next_wakeup(w.now) <= w.now + ms(10),
         "the intent is still pending after another proposal's failure"
     );
     w.refuse();
     w.log.clear();
-    assert!(w.engine.wake(w.now) > w.now + ms(10), "the intent has failed");
+    assert!(w.engine.next_wakeup(w.now) > w.now + ms(10), "the intent has failed");
     assert!(w.log.is_empty());
     w.until(|w| !w.log.is_empty());
     assert_eq!(swapped(&w.apply_next()), ["rtb-1"]);
@@ -110,7 +110,7 @@ fn reads(w: &mut World, by: Duration) -> usize {
 fn an_uncreatable_route_does_not_speed_up_reads() {
     let mut w = World::steady();
     let usual = reads(&mut w, secs(60));
-    w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
+    w.cloud.routes.insert(route("rtb-1"), ObservedRoute::Missing);
     w.run(secs(20));
     assert!(w.engine.route_error(&route("rtb-1")).is_some());
     assert!(reads(&mut w, secs(60)).abs_diff(usual) <= 1);
@@ -128,9 +128,9 @@ fn a_failed_read_is_retried_soon() {
 fn a_member_soon_notices_that_ec2_is_back() {
     let mut w = World::new();
     w.looks_fail(secs(60), &timeout());
-    assert!(w.engine.cut_off().is_some());
+    assert!(w.engine.why_cut_off_from_ec2().is_some());
     w.run(ms(5_100));
-    assert!(w.engine.cut_off().is_none());
+    assert!(w.engine.why_cut_off_from_ec2().is_none());
 }
 
 #[test]
@@ -224,13 +224,13 @@ fn a_wrong_route_is_read_every_second() {
 #[test]
 fn fault_40_a_missing_route_is_logged_or_created() {
     let missing = |create_missing| {
-        let mut w = World::steady_with(|s| s.tunable.create_missing = create_missing);
-        w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
+        let mut w = World::steady_with(|s| s.reloadable.create_missing = create_missing);
+        w.cloud.routes.insert(route("rtb-1"), ObservedRoute::Missing);
         w.forget();
         w.run(secs(30));
         w
     };
-    let told = |e: &Effect| matches!(e, Effect::Report(Notice::RouteMissing { .. }));
+    let told = |e: &Effect| matches!(e, Effect::Notify(LogNotice::RouteMissing { .. }));
     let w = missing(false);
     assert!(w.told(is_swap).is_empty());
     assert_eq!(w.told(told).len(), 1);
@@ -238,10 +238,11 @@ fn fault_40_a_missing_route_is_logged_or_created() {
     let command = "create it with aws ec2 create-route --route-table-id rtb-1 --destination-cidr-block 192.168.77.10/32 \
                    --network-interface-id eni-a, or ";
     assert!(error.contains(command), "fault 40: {error}");
-    let words = |s: &Notice| matches!(s, Notice::RouteMissing { words, .. } if *words == error);
+    let words = |s: &LogNotice| matches!(s, LogNotice::RouteMissing { words, .. } if *words == error);
     assert_eq!(w.stories(words), 1, "the log has it as well");
     let w = missing(true);
-    let create = |e: &Effect| matches!(e, Effect::Swap(s, _) if s.verb == vipd_model::route::Verb::Create);
+    let create =
+        |e: &Effect| matches!(e, Effect::Swap(s, _) if s.action == vipd_model::route::SwapAction::Create);
     assert_eq!((w.told(create).len(), w.told(told).len()), (1, 0));
     assert_eq!(w.engine.route_error(&route("rtb-1")), None);
 }
@@ -251,7 +252,7 @@ fn fault_40_a_missing_route_is_logged_or_created() {
 #[test]
 fn an_advertised_route_counts_as_missing() {
     let mut w = World::steady();
-    w.cloud.routes.insert(route("rtb-1"), Observed::Missing);
+    w.cloud.routes.insert(route("rtb-1"), ObservedRoute::Missing);
     w.cloud.advertised.insert(route("rtb-1"), "vgw-0a, a virtual private gateway".to_owned());
     w.run(secs(12));
     let error = w.engine.route_error(&route("rtb-1")).expect("an error").to_string();
@@ -261,7 +262,7 @@ fn an_advertised_route_counts_as_missing() {
 
 #[test]
 fn fault_39_an_absent_table_blocks_no_other() {
-    let mut w = World::with(|s| s.tunable.tables.push(table("rtb-3")));
+    let mut w = World::with(|s| s.reloadable.tables.push(table("rtb-3")));
     w.cloud.tables.retain(|t| *t != table("rtb-2"));
     w.cloud.routes.remove(&route("rtb-2"));
     w.cloud.absent = [table("rtb-2")].into();
@@ -273,7 +274,7 @@ fn fault_39_an_absent_table_blocks_no_other() {
     let start = w.now;
     for (swap, permit) in std::mem::take(&mut w.air) {
         let outcome = if swap.route == route("rtb-2") {
-            Outcome::Refused(CloudError::NotFound {
+            SwapOutcome::Refused(CloudError::NotFound {
                 action: "ReplaceRoute",
                 code: "InvalidRouteTableID.NotFound".into(),
                 message: "gone".into(),

@@ -9,7 +9,7 @@ fn passes(w: &mut World, acknowledging: &[vipd_model::Incarnation]) -> usize {
     for _ in 0..50 {
         w.now = w.now + ms(20);
         acknowledging.iter().for_each(|id| drop(w.acknowledge_by(*id)));
-        times.insert(w.engine.passed);
+        times.insert(w.engine.passes_ran_at);
     }
     times.len()
 }
@@ -41,7 +41,7 @@ fn rest_does_not_delay_noticing_a_loss() {
 #[test]
 fn a_resting_owner_wakes_at_lease_end() {
     let w = World::steady();
-    assert_eq!(Some(w.engine.wake(w.now)), w.gate.map(|permit| permit.deadline()));
+    assert_eq!(Some(w.engine.next_wakeup(w.now)), w.gate.map(|permit| permit.deadline()));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_follower_wakes_sooner_while_something_is_wrong() {
     w.end_move(true);
     w.follow(1, Some(B));
     w.settle();
-    assert_eq!(w.engine.wake(w.now).since(w.now), timing::REST_TICK);
-    w.peer("c", |peer| peer.reachable = false);
-    assert_eq!(w.engine.wake(w.now).since(w.now), timing::IDLE_TICK);
+    assert_eq!(w.engine.next_wakeup(w.now).since(w.now), timing::REST_TICK);
+    w.peer("c", |peer| peer.is_reachable = false);
+    assert_eq!(w.engine.next_wakeup(w.now).since(w.now), timing::IDLE_TICK);
 }

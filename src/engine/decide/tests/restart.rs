@@ -5,27 +5,31 @@ use crate::decide::timing::{RESTART_CONFIRMATION, RESTART_WAIT};
 use crate::decide::*;
 use vipd_model::*;
 
-fn open_ports() -> Ports {
-    Ports { open: [80].into_iter().collect(), ..Ports::default() }
+fn open_ports() -> ProbedPorts {
+    ProbedPorts { open: [80].into_iter().collect(), ..ProbedPorts::default() }
 }
 
 impl World {
     /// `who` reports that it reaches this member's port, and whether it waits for this member.
     fn is_probed_by(&mut self, who: &str, is_awaited: bool) {
-        let contact = Contact { ports: open_ports(), is_awaited, ..Contact::default() };
+        let contact =
+            PeerContact { ports: open_ports(), is_restart_awaited: is_awaited, ..PeerContact::default() };
         self.peer(who, |peer| peer.contacts = [(name("a"), contact)].into());
     }
 
-    fn probes_b(&mut self, ports: Ports) {
-        self.event(Event::Probed(ProbeView { ports: [(name("b"), ports)].into(), ..ProbeView::default() }));
+    fn probes_b(&mut self, ports: ProbedPorts) {
+        self.event(Event::PortsProbed(PortProbeView {
+            ports: [(name("b"), ports)].into(),
+            ..PortProbeView::default()
+        }));
     }
 
     fn has_restarted(&self) -> bool {
-        !self.told(|effect| *effect == Effect::Exit(Exit::Restart)).is_empty()
+        !self.told(|effect| *effect == Effect::Exit(ExitReason::Restart)).is_empty()
     }
 
-    fn hands_over_because(&self, why: NoRestart) -> bool {
-        self.stories(|notice| *notice == Notice::NoRestart(why)) == 1 && self.engine.is_stopping()
+    fn hands_over_because(&self, why: RestartObstacle) -> bool {
+        self.stories(|notice| *notice == LogNotice::RestartBecomesStop(why)) == 1 && self.engine.is_stopping()
     }
 
     fn holds_elections(&self) -> bool {
@@ -55,7 +59,7 @@ fn waiting_for_b() -> World {
     w.claimed_by("b", 1, &[]);
     w.probes_b(open_ports());
     w.peer("b", |peer| peer.is_restarting = true);
-    w.peer("b", |peer| (peer.is_restarting, peer.reachable, peer.has_exited) = (true, false, true));
+    w.peer("b", |peer| (peer.is_restarting, peer.is_reachable, peer.has_exited) = (true, false, true));
     w.event(Event::LeaderDied { term: Term(1) });
     assert!(w.holds_elections() && w.campaigns() == 0);
     w
@@ -64,7 +68,7 @@ fn waiting_for_b() -> World {
 #[test]
 fn an_owner_exits_once_all_others_wait() {
     let mut w = probed_owner(|_| {});
-    w.event(Event::Stopping(Stop::Restart));
+    w.event(Event::StopSignaled(StopScope::Restart));
     assert!(w.engine.report(w.now).peer.is_restarting);
     w.is_probed_by("b", true);
     assert!(w.open() && !w.has_restarted(), "c would hold an election");
@@ -76,10 +80,10 @@ fn an_owner_exits_once_all_others_wait() {
 #[test]
 fn an_owner_hands_over_unless_all_confirm() {
     let mut w = probed_owner(|_| {});
-    w.event(Event::Stopping(Stop::Restart));
+    w.event(Event::StopSignaled(StopScope::Restart));
     w.is_probed_by("b", true);
     w.run(RESTART_CONFIRMATION);
-    assert!(w.hands_over_because(NoRestart::Unconfirmed) && !w.engine.report(w.now).peer.is_restarting);
+    assert!(w.hands_over_because(RestartObstacle::Unconfirmed) && !w.engine.report(w.now).peer.is_restarting);
     w.until(|w| w.transfers() == [B]);
 }
 
@@ -88,12 +92,15 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
     let mut unhealthy = probed_owner(|_| {});
     unhealthy.unhealthy();
     for (mut w, why) in [
-        (unhealthy, NoRestart::Unfit),
-        (World::steady(), NoRestart::Unprobed),
-        (probed_owner(|s| s.address_lifetime = Some(secs(3600))), NoRestart::AddressExpires),
-        (probed_owner(|s| s.tunable.on_quorum_loss = OnQuorumLoss::Release), NoRestart::AddressExpires),
+        (unhealthy, RestartObstacle::UnhealthyOrDrained),
+        (World::steady(), RestartObstacle::PortsUnreachable),
+        (probed_owner(|s| s.address_lifetime = Some(secs(3600))), RestartObstacle::AddressExpires),
+        (
+            probed_owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release),
+            RestartObstacle::AddressExpires,
+        ),
     ] {
-        w.event(Event::Stopping(Stop::Restart));
+        w.event(Event::StopSignaled(StopScope::Restart));
         assert!(w.hands_over_because(why), "{why}");
     }
 }
@@ -104,17 +111,17 @@ fn an_owner_with_a_wrong_route_hands_over() {
     w.hands.swap = false;
     w.is_probed_by("b", true);
     w.is_probed_by("c", true);
-    w.event(Event::Stopping(Stop::Restart));
+    w.event(Event::StopSignaled(StopScope::Restart));
     w.run(RESTART_CONFIRMATION);
-    assert!(w.hands_over_because(NoRestart::Unsettled) && !w.has_restarted());
+    assert!(w.hands_over_because(RestartObstacle::OwnerNeeded) && !w.has_restarted());
 }
 
 #[test]
 fn a_stop_outranks_a_restart() {
-    for signals in [[Stop::Restart, Stop::Daemon], [Stop::Daemon, Stop::Restart]] {
+    for signals in [[StopScope::Restart, StopScope::Daemon], [StopScope::Daemon, StopScope::Restart]] {
         let mut w = probed_owner(|_| {});
         for what in signals {
-            w.event(Event::Stopping(what));
+            w.event(Event::StopSignaled(what));
         }
         w.is_probed_by("b", true);
         w.is_probed_by("c", true);
@@ -127,7 +134,7 @@ fn a_stop_outranks_a_restart() {
 fn a_standby_restarts_without_a_wait() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    assert!(w.event(Event::Stopping(Stop::Restart)).contains(&Effect::Exit(Exit::Complete)));
+    assert!(w.event(Event::StopSignaled(StopScope::Restart)).contains(&Effect::Exit(ExitReason::Complete)));
 }
 
 #[test]
@@ -159,7 +166,7 @@ fn the_wait_ends_after_ten_seconds() {
 #[test]
 fn the_wait_ends_for_good_when_the_ports_close() {
     let mut w = waiting_for_b();
-    w.probes_b(Ports { closed: open_ports().open, ..Ports::default() });
+    w.probes_b(ProbedPorts { closed: open_ports().open, ..ProbedPorts::default() });
     assert!(!w.holds_elections() && w.campaigns() == 1);
     w.probes_b(open_ports());
     assert!(!w.holds_elections());
@@ -181,7 +188,7 @@ fn elections_resume_when_a_member_with_a_route_fails() {
             w.ledger.assignment.assignees.insert(route("rtb-1").resource(), name("c"));
         }
         // Any entry gives the engine the ledger.
-        w.apply(Term(1), &crate::ledger::Command::Resume);
+        w.apply(Term(1), &crate::ledger::LedgerCommand::Resume);
         assert!(w.holds_elections());
         w.peer("c", |peer| peer.health = Health::Unhealthy("dead".into()));
         assert_eq!(w.holds_elections(), !has_route);
@@ -192,10 +199,10 @@ fn elections_resume_when_a_member_with_a_route_fails() {
 fn a_member_learns_of_the_wait_from_another() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    let contact = Contact { is_awaited: true, ..Contact::default() };
+    let contact = PeerContact { is_restart_awaited: true, ..PeerContact::default() };
     w.peer("c", |peer| peer.contacts = [(name("b"), contact)].into());
     assert!(w.holds_elections());
-    assert!(!w.engine.contact_with(&name("b")).is_awaited, "the two would keep each other waiting");
+    assert!(!w.engine.contact_with(&name("b")).is_restart_awaited, "the two would keep each other waiting");
     w.peer("c", |_| {});
     assert!(!w.holds_elections());
 }

@@ -4,40 +4,40 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::{Backends, CheckIntervals, Checkup, Health, ProxiesDown};
+use vipd_model::{BackendCheckIntervals, BackendStates, Health, HealthSummary, ProxyStates};
 
 /// Returns the state of an HAProxy on which the backends in `down` have no server. The backends app and db are
 /// required. `"all"` means that no backend works.
-fn reading(down: &str) -> ProxiesDown {
+fn reading(down: &str) -> ProxyStates {
     let is_total = down == "all";
     let (failed, up) =
         ["app", "db"].map(String::from).into_iter().partition(|name| is_total || down.contains(name));
-    ProxiesDown {
+    ProxyStates {
         count: down.split_whitespace().count() as u32,
         is_total,
         has_disabled_frontend: false,
         why: format!("backend {down} has no server"),
-        backends: Backends { has_server: Some(!is_total), up, down: failed, ..Backends::default() },
-        ..ProxiesDown::default()
+        backends: BackendStates { has_server: Some(!is_total), up, down: failed, ..BackendStates::default() },
+        ..ProxyStates::default()
     }
 }
 
 pub(super) fn checkup(down: &str) -> Event {
-    Event::Health(Checkup { proxies_down: Some(reading(down)), ..Health::Healthy.into() })
+    Event::Health(HealthSummary { proxies_down: Some(reading(down)), ..Health::Healthy.into() })
 }
 
-pub(super) fn has_down(peer: &mut Peer, down: &str) {
-    let ProxiesDown { count, is_total, backends, .. } = reading(down);
+pub(super) fn has_down(peer: &mut PeerReport, down: &str) {
+    let ProxyStates { count, is_total, backends, .. } = reading(down);
     (peer.proxies_down, peer.are_all_proxies_down, peer.has_server) =
         (Some(count), is_total, backends.has_server);
     peer.declared = super::declared::list(backends.parts());
 }
 
 fn failed_check() -> Event {
-    Event::Health(Checkup { spread: secs(2), ..Health::Unhealthy("answers 503".into()).into() })
+    Event::Health(HealthSummary { spread: secs(2), ..Health::Unhealthy("answers 503".into()).into() })
 }
 
-fn others_report(w: &mut World, change: impl Fn(&mut Peer)) {
+fn others_report(w: &mut World, change: impl Fn(&mut PeerReport)) {
     for other in ["b", "c"] {
         w.peer(other, &change);
     }
@@ -76,7 +76,7 @@ fn a_backend_unknown_to_others_moves_nothing() {
         others_report(&mut w, |p| p.proxies_down = Some(0));
         w.event(checkup(here));
         w.run(secs(10));
-        assert!(stays(&w) && w.engine.fitness() == Health::Healthy, "{here}");
+        assert!(stays(&w) && w.engine.effective_health() == Health::Healthy, "{here}");
     }
 }
 
@@ -98,7 +98,7 @@ fn a_shared_backend_outage_moves_nothing() {
     w.run(secs(2));
     others_report(&mut w, |p| has_down(p, "app"));
     w.run(secs(30));
-    assert_eq!(w.engine.fitness(), Health::Healthy);
+    assert_eq!(w.engine.effective_health(), Health::Healthy);
     others_report(&mut w, |p| has_down(p, ""));
     w.run(secs(2));
     w.event(checkup(""));
@@ -108,9 +108,9 @@ fn a_shared_backend_outage_moves_nothing() {
 
 #[test]
 fn only_fit_members_count_for_the_comparison() {
-    let cases: [fn(&mut Peer); 4] = [
+    let cases: [fn(&mut PeerReport); 4] = [
         |p| p.proxies_down = None,
-        |p| p.reachable = false,
+        |p| p.is_reachable = false,
         |p| p.ineligible = Some("its interface is gone".into()),
         |p| p.health = Health::Unhealthy("down".into()),
     ];
@@ -122,7 +122,7 @@ fn only_fit_members_count_for_the_comparison() {
         });
         w.event(checkup("app"));
         w.run(secs(10));
-        assert!(stays(&w) && w.engine.fitness() == Health::Healthy, "case {case}");
+        assert!(stays(&w) && w.engine.effective_health() == Health::Healthy, "case {case}");
     }
 }
 
@@ -165,9 +165,11 @@ impl World {
     /// Gives each of these backends its check interval in seconds.
     pub(super) fn checks_every(&mut self, intervals: &[(&str, u64)]) {
         let intervals = intervals.iter().map(|(name, seconds)| (*name, secs(*seconds)));
-        let check_intervals =
-            CheckIntervals { failure: Arc::new(intervals.collect()), ..CheckIntervals::default() };
-        self.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
+        let check_intervals = BackendCheckIntervals {
+            failure: Arc::new(intervals.collect()),
+            ..BackendCheckIntervals::default()
+        };
+        self.event(Event::PortsProbed(PortProbeView { check_intervals, ..PortProbeView::default() }));
     }
 
     /// Returns a standby whose backends work on b.
@@ -182,9 +184,9 @@ impl World {
 
     fn assert_unhealthy_after(&mut self, seconds: u64) {
         self.run_by(secs(seconds) - ms(100), ms(100));
-        assert_eq!(self.engine.fitness(), Health::Healthy, "before {seconds} s");
+        assert_eq!(self.engine.effective_health(), Health::Healthy, "before {seconds} s");
         self.run(ms(200));
-        assert!(self.engine.fitness().is_unhealthy(), "after {seconds} s");
+        assert!(self.engine.effective_health().is_unhealthy(), "after {seconds} s");
     }
 }
 
@@ -210,9 +212,12 @@ fn the_checks_of_backups_count_while_the_other_member_runs_on_them() {
     for (is_on_backups, seconds) in [(false, 3), (true, 11)] {
         let mut w = World::checking(1, &[]);
         let every = |seconds| Arc::new([("app", secs(seconds))].into_iter().collect());
-        let check_intervals =
-            CheckIntervals { failure: every(1), failure_of_backups: every(10), first_check: every(30) };
-        w.event(Event::Probed(ProbeView { check_intervals, ..ProbeView::default() }));
+        let check_intervals = BackendCheckIntervals {
+            failure: every(1),
+            failure_of_backups: every(10),
+            first_check: every(30),
+        };
+        w.event(Event::PortsProbed(PortProbeView { check_intervals, ..PortProbeView::default() }));
         w.peer("b", |peer| {
             has_down(peer, "");
             peer.on_backups.extend(is_on_backups.then(|| "app".to_owned()));
@@ -235,8 +240,8 @@ fn each_backend_has_its_own_wait() {
 fn a_health_page_has_the_spread_of_the_backend() {
     for (elastic_ips, spread, expected) in [(1, 3, 7), (1, 0, 0), (0, 3, 3)] {
         let mut w = World::checking(elastic_ips, &[("app", 6)]);
-        let failed = Checkup { spread: secs(spread), ..Health::Unhealthy("answers 503".into()).into() };
-        w.event(Event::Health(Checkup { proxies_down: Some(reading("app")), ..failed }));
+        let failed = HealthSummary { spread: secs(spread), ..Health::Unhealthy("answers 503".into()).into() };
+        w.event(Event::Health(HealthSummary { proxies_down: Some(reading("app")), ..failed }));
         assert_eq!(w.engine.failure_spread(), secs(expected));
     }
 }
@@ -253,13 +258,13 @@ fn without_required_backends_each_lost_one_has_its_wait() {
         let mut w = World::checking(1, intervals);
         w.peer("b", |peer| {
             has_down(peer, "");
-            peer.others_down.extend(down_on_b.map(String::from));
+            peer.other_backends_down.extend(down_on_b.map(String::from));
         });
         let others_down = intervals.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let backends = Backends { has_server: Some(false), others_down, ..Backends::default() };
-        let proxies_down = Some(ProxiesDown { backends, ..reading("all") });
-        w.event(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
-        assert!(w.engine.not_in_service(true, false).is_some());
+        let backends = BackendStates { has_server: Some(false), others_down, ..BackendStates::default() };
+        let proxies_down = Some(ProxyStates { backends, ..reading("all") });
+        w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
+        assert!(w.engine.why_not_in_service(true, false).is_some());
         w.assert_unhealthy_after(seconds);
     }
 }

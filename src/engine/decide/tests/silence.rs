@@ -9,7 +9,7 @@ fn silences(mut w: World) -> Vec<(u128, u128)> {
     w.hands.acknowledge = false;
     w.run(secs(8));
     let silence = |(at, effect): &(_, Effect)| match effect {
-        Effect::FallSilent { until, .. } => {
+        Effect::PauseHeartbeats { until, .. } => {
             Some([*at, *until].map(|time| time.since(lost).as_millis()).into())
         }
         _ => None,

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
 use vipd_model::*;
 
 fn stories(w: &World) -> usize {
-    w.stories(|s| matches!(s, Notice::NotClaiming { .. }))
+    w.stories(|s| matches!(s, LogNotice::NotClaiming { .. }))
 }
 
-fn not_fit(peer: &mut Peer) {
-    peer.reachable = false;
+fn not_fit(peer: &mut PeerReport) {
+    peer.is_reachable = false;
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn an_unhealthy_owner_hands_over_to_the_best_healthy_member() {
     assert_eq!(w.transfers(), [C], "fault 79");
     let handover = w.ledger.handover.as_ref().expect("recorded");
     assert_eq!(handover.reason, "HAProxy on a is unhealthy: down");
-    assert_eq!(w.cause(), Cause::Health);
+    assert_eq!(w.cause(), SwitchoverCause::Health);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_log_that_refuses_the_handover_is_not_asked_again_at_once() {
     for _ in 0..100 {
         w.refuse();
     }
-    let asked = w.told(|e| matches!(e, Effect::Propose(Command::Handover { .. }))).len();
+    let asked = w.told(|e| matches!(e, Effect::Propose(LedgerCommand::Handover { .. }))).len();
     assert_eq!(asked, 1, "each refusal is followed by the next at the same moment");
 }
 
@@ -154,7 +154,7 @@ fn an_unhealthy_owner_without_a_quorum_asks_for_no_handover() {
     let mut w = World::steady();
     w.now = w.now + Duration::from_secs(1);
     w.unhealthy();
-    assert_eq!(w.told(|e| matches!(e, Effect::Propose(Command::Handover { .. }))).len(), 0);
+    assert_eq!(w.told(|e| matches!(e, Effect::Propose(LedgerCommand::Handover { .. }))).len(), 0);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn it_waits_for_the_end_of_the_living_owner_s_quarantine_but_not_for_one_that_fa
     let start = || {
         let mut w = World::restarted(|_| {});
         w.claimed_by("c", 1, &[]);
-        w.peer("c", |p| p.quarantined = true);
+        w.peer("c", |p| p.is_quarantined = true);
         w.lead(2);
         w.run(ms(500));
         assert_eq!((w.claims(), w.transfers().len()), (0, 0));
@@ -280,7 +280,7 @@ fn it_waits_for_the_end_of_the_living_owner_s_quarantine_but_not_for_one_that_fa
 fn an_unhealthy_owner_waits_for_the_end_of_a_quarantine() {
     let mut w = World::steady();
     w.peer("b", not_fit);
-    w.peer("c", |p| p.quarantined = true);
+    w.peer("c", |p| p.is_quarantined = true);
     w.unhealthy();
     w.run(secs(1));
     assert!(w.open() && w.transfers().is_empty());
@@ -325,7 +325,7 @@ fn after_a_restart_it_waits_for_the_owner_s_report_but_not_for_ever() {
     w.lead(2);
     w.run(secs(1));
     assert_eq!((w.claims(), w.transfers().len()), (0, 0));
-    w.event(Event::Peer(name("b"), healthy()));
+    w.event(Event::PeerReported(name("b"), healthy()));
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
 
     let mut w = World::restarted_without(&["b"], |_| {});
@@ -350,7 +350,7 @@ fn who_stands_back_records_no_handover() {
     let mut w = World::restarted(|_| {});
     w.claimed_by("b", 1, &[]);
     let effects = w.lead(2);
-    let recorded = |c: &&Command| matches!(c, Command::Handover { .. });
+    let recorded = |c: &&LedgerCommand| matches!(c, LedgerCommand::Handover { .. });
     assert!(!proposed(&effects).iter().any(|c| recorded(&c)));
 }
 
@@ -362,7 +362,7 @@ fn an_owner_that_may_no_longer_own_hands_over_and_says_why() {
     assert_eq!(w.transfers(), [B]);
     let handover = w.ledger.handover.as_ref().expect("recorded");
     assert_eq!(handover.reason, "a may not own: the source/dest check is on");
-    assert_eq!(w.cause(), Cause::Ineligible);
+    assert_eq!(w.cause(), SwitchoverCause::Ineligible);
 }
 
 /// Nobody could take it over when it was drained.
@@ -372,12 +372,12 @@ fn an_owner_that_goes_late_goes_for_what_it_was_told() {
     for other in ["b", "c"] {
         w.peer(other, |p| p.health = Health::Unhealthy("down".into()));
     }
-    w.apply(Term(2), &Command::Drain { member: name("a") });
+    w.apply(Term(2), &LedgerCommand::Drain { member: name("a") });
     w.run(ms(50));
     assert!(w.open() && w.transfers().is_empty());
     w.peer("c", |p| p.health = Health::Healthy);
     w.run(ms(50));
-    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Drain));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], SwitchoverCause::Drain));
 }
 
 /// The owner's host dies. No connection ends, so that its last report still counts for a while.
@@ -405,7 +405,7 @@ fn a_member_that_reports_and_acknowledges_nothing_is_no_target() {
     }
     assert!(!w.engine.is_present(&name("b")) && w.engine.is_present(&name("c")));
     w.ask(1, Some("b"), TransferMode::DryRun);
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Deaf(name("b"))))]);
+    assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::NotAcknowledging(name("b"))))]);
     w.unhealthy();
     assert_eq!(w.engine.peers()[&name("b")].health, Health::Healthy);
     w.hands.apply = true;
@@ -440,7 +440,7 @@ fn a_leader_that_does_not_claim_asks_nobody_twice_that_ignores_it() {
 #[test]
 fn if_the_target_does_not_take_over_the_next_member_is_asked() {
     let mut w = World::steady();
-    w.ask(1, Some("b"), TransferMode::Do);
+    w.ask(1, Some("b"), TransferMode::Execute);
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
     w.hands.acknowledge = false;

@@ -8,7 +8,9 @@ use vipd_model::*;
 fn an_old_member_is_logged_once() {
     let mut w = World::steady();
     for applied in 1..4 {
-        w.peer("b", |peer| (peer.too_old, peer.applied) = (Release::too_old("0.3.0"), applied));
+        w.peer("b", |peer| {
+            (peer.too_old_release, peer.applied) = (ReleaseVersion::too_old("0.3.0"), applied)
+        });
     }
-    assert_eq!(w.stories(|notice| matches!(notice, Notice::TooOld(..))), 1);
+    assert_eq!(w.stories(|notice| matches!(notice, LogNotice::PeerTooOld(..))), 1);
 }

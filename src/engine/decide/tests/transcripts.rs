@@ -8,7 +8,7 @@ use expect_test::expect_file;
 use super::former_owner::{LIMIT, has_relay, owner};
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::LedgerCommand;
 use vipd_model::*;
 
 pub(super) struct Transcript {
@@ -40,10 +40,10 @@ fn describe_event(event: &Event, entry: &str) -> String {
         Event::Applied { .. } => format!("applied {entry}"),
         Event::Relay(view) => format!("connections on this host: {}", view.connections.unwrap_or_default().1),
         Event::Addresses(present) => format!("addresses on the interface: {}", present.len()),
-        Event::Peer(name, report) => format!("{name} reports: {:?}", report.health),
+        Event::PeerReported(name, report) => format!("{name} reports: {:?}", report.health),
         Event::RoutesRead { result: Ok(observed), .. } => {
-            let target = |target: &Observed| match target {
-                Observed::Active(Some(eni)) => eni.to_string(),
+            let target = |target: &ObservedRoute| match target {
+                ObservedRoute::Active(Some(eni)) => eni.to_string(),
                 other => format!("{other:?}"),
             };
             format!("the routes lead to {}", list(observed.routes.values().map(target)))
@@ -58,20 +58,20 @@ fn describe_event(event: &Event, entry: &str) -> String {
 fn describe_effect(effect: &Effect) -> String {
     match effect {
         Effect::Gate(permit) => format!("{} the gate", if permit.is_some() { "open" } else { "close" }),
-        Effect::Propose(Command::Assign { reasons, .. }) => {
+        Effect::Propose(LedgerCommand::Assign { reasons, .. }) => {
             format!("propose an assignment: {}", list(reasons.values()))
         }
         Effect::Transfer(to) => format!("transfer the leadership to member {}", to.0),
-        Effect::Relay(RelayPlan { directions, directed, .. }) => format!(
+        Effect::Relay(RelayPlan { directions, directed_hosts: directed, .. }) => format!(
             "relay: new connections to [{}], open ones to [{}], directing [{}]",
-            list(&directions.new),
+            list(&directions.new_connections_to),
             list(&directions.holders),
             list(directed.iter().map(|(host, _)| host))
         ),
         Effect::Propose(command) => format!("propose {command}"),
         Effect::Swap(swap, _) => format!("point {} at {}", swap.route.id(), swap.eni),
-        Effect::Answer(_, answer) => format!("answer {answer:?}"),
-        Effect::Report(notice) => format!("log {}", variant(notice)),
+        Effect::Respond(_, answer) => format!("answer {answer:?}"),
+        Effect::Notify(notice) => format!("log {}", variant(notice)),
         other => variant(other),
     }
 }
@@ -111,7 +111,7 @@ fn a_failover_is_as_recorded() {
 #[test]
 fn a_handover_is_as_recorded() {
     let transcript = transcript_of(owner(), |w| {
-        w.ask(1, Some("b"), TransferMode::Do);
+        w.ask(1, Some("b"), TransferMode::Execute);
         w.run(ms(10));
         w.follow(3, Some(B));
         w.claimed_by("b", 3, &[]);

@@ -2,8 +2,8 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
-use vipd_model::route::{CloudError, Outcome};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
+use vipd_model::route::{CloudError, SwapOutcome};
 use vipd_model::*;
 
 pub(super) fn unavailable() -> CloudError {
@@ -17,7 +17,7 @@ fn throttled_read() -> CloudError {
 /// Returns this member just after it has claimed the VIP from b, which has died. c is healthy.
 fn after_failover() -> World {
     let mut w = World::failed_over();
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| p.applied = u64::MAX);
     w
 }
@@ -29,7 +29,7 @@ fn refuse_swaps(w: &mut World, tables: &[&str], by: std::time::Duration) {
     while w.now < end && w.transfers().len() == transfers {
         for (swap, permit) in std::mem::take(&mut w.air) {
             let is_refused = tables.contains(&swap.route.id());
-            w.finish_one(swap, permit, if is_refused { Outcome::Refused(unavailable()) } else { done() });
+            w.finish_one(swap, permit, if is_refused { SwapOutcome::Refused(unavailable()) } else { done() });
         }
         w.run_by(ms(100), ms(100));
     }
@@ -47,8 +47,8 @@ fn c_hands_its_turn_to(w: &mut World, target: &str) {
     let term = w.view.term.0 + 1;
     w.follow(term, Some(C));
     w.claimed_by("c", term, &[]);
-    let reason = Cause::Unserved.words(&name("c"), "refused");
-    let handover = Command::Handover {
+    let reason = SwitchoverCause::Unserved.sentence(&name("c"), "refused");
+    let handover = LedgerCommand::Handover {
         from: name("c"),
         to: name(target),
         term: Term(term),
@@ -76,9 +76,11 @@ fn turn_lengths(tables: &[&str], turns: usize) -> Vec<u64> {
 
 #[test]
 fn a_failed_swap_is_repeated_without_a_read() {
-    for outcome in
-        [Outcome::Refused(unavailable()), Outcome::Unknown(timeout()), Outcome::Fenced(Fenced::LeaseOver)]
-    {
+    for outcome in [
+        SwapOutcome::Refused(unavailable()),
+        SwapOutcome::Unknown(timeout()),
+        SwapOutcome::Fenced(FencingReason::LeaseOver),
+    ] {
         let mut w = after_failover();
         w.finish(&outcome);
         w.looks_fail(ms(1_100), &throttled_read());
@@ -124,7 +126,7 @@ fn a_refused_owner_yields_after_five_seconds() {
         let claimed = w.now;
         w.hands.look = reads_work;
         refuse_swaps(&mut w, ALL_TABLES, secs(60));
-        assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+        assert_eq!((w.transfers(), w.cause()), (vec![C], SwitchoverCause::Unserved));
         assert_eq!(w.now.since(claimed).as_secs(), 5);
         let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
         assert!(reason.contains("rtb-1") && reason.contains("Unavailable"), "{reason}");
@@ -138,7 +140,7 @@ fn ineffective_swaps_start_a_turn_after_the_lag() {
     w.run(ms(14_900));
     assert!(w.transfers().is_empty());
     w.run(ms(300));
-    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], SwitchoverCause::Unserved));
 }
 
 #[test]
@@ -157,7 +159,7 @@ fn a_possibly_lagging_read_starts_no_turn() {
     let mut w = blind();
     let read = w.now;
     w.peer("c", |p| {
-        (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni("eni-b")))].into())
+        (p.ec2_reached_at, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni("eni-b")))].into())
     });
     w.looks_fail(ms(100), &throttled_read());
     assert_eq!(w.transfers().first(), Some(&C), "after a follower's read");
@@ -165,7 +167,7 @@ fn a_possibly_lagging_read_starts_no_turn() {
 
 #[test]
 fn failed_retries_do_not_outdate_a_followers_read() {
-    for outcome in [Outcome::Refused(unavailable()), Outcome::Unknown(unavailable())] {
+    for outcome in [SwapOutcome::Refused(unavailable()), SwapOutcome::Unknown(unavailable())] {
         let mut w = after_failover();
         w.hands.fresh_reads = false;
         w.run(secs(2));
@@ -178,7 +180,7 @@ fn failed_retries_do_not_outdate_a_followers_read() {
         }
         assert!(repeats > 4 && w.transfers().is_empty(), "{repeats} repeats");
         let (read, wrong) = (Some(w.now), [(route("rtb-2"), Some(eni("eni-b")))].into());
-        w.peer("c", |p| (p.applied, p.reached, p.wrong_routes) = (u64::MAX, read, wrong));
+        w.peer("c", |p| (p.applied, p.ec2_reached_at, p.wrong_routes) = (u64::MAX, read, wrong));
         w.looks_fail(ms(100), &throttled_read());
         assert_eq!(w.transfers().first(), Some(&C));
     }
@@ -192,7 +194,7 @@ fn a_conclusive_read_outlasts_failed_reads() {
     w.run(secs(20));
     w.looks_fail(secs(2), &throttled_read());
     assert_eq!(w.transfers(), []);
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.looks_fail(secs(16), &throttled_read());
     assert_eq!(w.transfers().first(), Some(&C));
 }
@@ -217,7 +219,9 @@ fn a_follower_reports_only_current_wrong_routes() {
 /// hands over while its own reads fail.
 fn believes_c(w: &mut World, target: &str, read: Time) -> bool {
     w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
-    w.peer("c", |p| (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni(target)))].into()));
+    w.peer("c", |p| {
+        (p.ec2_reached_at, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni(target)))].into())
+    });
     w.looks_fail(secs(16), &throttled_read());
     !w.transfers().is_empty()
 }
@@ -237,7 +241,7 @@ fn an_owner_that_can_read_ignores_followers() {
     let mut w = World::steady();
     w.hands.look = false;
     let reached = Some(w.now);
-    w.peer("c", |p| (p.reached, p.wrong_routes) = (reached, [(route("rtb-2"), None)].into()));
+    w.peer("c", |p| (p.ec2_reached_at, p.wrong_routes) = (reached, [(route("rtb-2"), None)].into()));
     w.run(secs(9));
     assert!(w.transfers().is_empty());
 }
@@ -268,7 +272,7 @@ fn a_serving_former_owner_prevents_turns() {
         w.hands.look = reads_work;
         refuse_swaps(&mut w, ALL_TABLES, secs(60));
         assert!(w.transfers().is_empty(), "reads work: {reads_work}");
-        w.peer("b", |p| p.reachable = false);
+        w.peer("b", |p| p.is_reachable = false);
         refuse_swaps(&mut w, ALL_TABLES, secs(6));
         assert_eq!(w.transfers(), [C]);
     }
@@ -288,8 +292,8 @@ fn turns_are_rare_while_some_clients_are_served() {
 fn one_missed_handover_delays_a_turn_briefly() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    let reason = Cause::Health.words(&name("b"), "no answer");
-    let missed = Command::Handover {
+    let reason = SwitchoverCause::Health.sentence(&name("b"), "no answer");
+    let missed = LedgerCommand::Handover {
         from: name("b"),
         to: name("c"),
         term: Term(1),
@@ -302,7 +306,7 @@ fn one_missed_handover_delays_a_turn_briefly() {
     w.acknowledge();
     w.apply_all();
     w.put_addresses();
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| p.applied = u64::MAX);
     refuse_swaps(&mut w, &["rtb-2"], secs(9));
     assert!(w.transfers().is_empty());
@@ -327,7 +331,7 @@ fn missed_handovers_alone_get_the_short_backoff() {
 #[test]
 fn a_reelected_owner_remembers_missed_turns() {
     let mut w = World::steady();
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| p.applied = u64::MAX);
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     refuse_swaps(&mut w, &["rtb-2"], secs(20));
@@ -359,11 +363,11 @@ fn batched_claims_show_no_missed_handover() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     w.hand_over("b", "c", 1);
-    let claim = Command::Claim { member: name("c"), term: Term(2), at: w.wall(), routes: [].into() };
+    let claim = LedgerCommand::Claim { member: name("c"), term: Term(2), at: w.wall(), routes: [].into() };
     w.index += 1;
     w.ledger.apply(w.index, 2, &claim);
     w.claimed_by("b", 3, &[]);
-    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("b", |p| (p.is_reachable, p.eni) = (false, Some(eni("eni-b"))));
     w.peer("c", |p| p.applied = u64::MAX);
     w.lead(4);
     refuse_swaps(&mut w, ALL_TABLES, secs(6));
@@ -408,7 +412,7 @@ fn an_absent_haproxy_yields_to_a_healthy_one() {
 fn an_owner_without_a_target_takes_a_detour() {
     for hears_b in [true, false] {
         let mut w = World::steady_with(|s| s.members[2].witness = true);
-        w.peer("b", |p| p.reachable = false);
+        w.peer("b", |p| p.is_reachable = false);
         w.peer("c", |p| p.healthy_peers.extend(hears_b.then(|| name("b"))));
         w.unhealthy();
         w.run(ms(5_100));
@@ -429,7 +433,7 @@ fn a_witness_does_not_hand_back() {
 fn a_pause_does_not_stop_an_unfinished_failover() {
     for tables in [ALL_TABLES, &["rtb-2"]] {
         let mut w = after_failover();
-        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) });
         refuse_swaps(&mut w, tables, secs(6));
         assert_eq!(w.transfers(), [C], "{tables:?}");
     }
@@ -452,7 +456,7 @@ fn proof_of_permission_shortens_the_wait() {
 #[test]
 fn a_pause_keeps_an_owner_with_correct_routes() {
     let mut w = World::steady();
-    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) });
     w.unhealthy();
     w.run(secs(60));
     assert!(w.transfers().is_empty());
@@ -472,14 +476,14 @@ fn an_owner_without_a_lease_counts_no_repair() {
 
 #[test]
 fn a_member_takes_its_turn_despite_better_ones() {
-    for (cause, takes_it) in [(Cause::Unserved, true), (Cause::Stop, false)] {
+    for (cause, takes_it) in [(SwitchoverCause::Unserved, true), (SwitchoverCause::Stop, false)] {
         let mut w = World::with(|s| s.vips.push("fd00:77::10/128".parse().expect("a vip")));
         w.event(Event::AddressesBlocked(Some("IPv6 is off".into())));
         w.claimed_by("b", 1, &[]);
-        let reason = cause.words(&name("b"), "refused");
+        let reason = cause.sentence(&name("b"), "refused");
         w.apply(
             Term(1),
-            &Command::Handover {
+            &LedgerCommand::Handover {
                 from: name("b"),
                 to: name("a"),
                 term: Term(1),
@@ -507,9 +511,9 @@ fn a_leader_applies_the_log_before_choosing() {
 #[test]
 fn a_long_move_survives_one_failed_swap() {
     let tables = (1..=100).map(|n| table(&format!("rtb-{n}"))).collect();
-    let mut w = World::failed_over_with(|s| s.tunable.tables = tables);
+    let mut w = World::failed_over_with(|s| s.reloadable.tables = tables);
     let (swap, permit) = w.air.remove(0);
-    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.finish_one(swap, permit, SwapOutcome::Refused(unavailable()));
     w.run_by(secs(15), ms(100));
     assert!(w.transfers().is_empty() && !w.ledger.is_out_of_sync());
 }
@@ -518,14 +522,14 @@ fn a_long_move_survives_one_failed_swap() {
 fn each_stranded_route_has_its_own_timer() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
-    w.peer("c", |p| (p.applied, p.denied) = (u64::MAX, [(table("rtb-1"), "no".into())].into()));
+    w.peer("c", |p| (p.applied, p.denied_resources) = (u64::MAX, [(table("rtb-1"), "no".into())].into()));
     w.run(secs(60));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     w.hands.swap = false;
     w.until(|w| w.air.iter().any(|(swap, _)| swap.route == route("rtb-2")));
     let at = w.air.iter().position(|(swap, _)| swap.route == route("rtb-2")).expect("a swap");
     let (swap, permit) = w.air.remove(at);
-    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.finish_one(swap, permit, SwapOutcome::Refused(unavailable()));
     w.hands.swap = true;
     w.run(secs(10));
     assert!(w.transfers().is_empty());
@@ -540,7 +544,10 @@ fn repeated_detours_back_off() {
     for due in [5, 15, 35] {
         w.forget();
         refuse_swaps(&mut w, &[], secs(60));
-        assert_eq!((w.transfers(), w.cause(), w.now.since(began).as_secs()), (vec![C], Cause::Unserved, due));
+        assert_eq!(
+            (w.transfers(), w.cause(), w.now.since(began).as_secs()),
+            (vec![C], SwitchoverCause::Unserved, due)
+        );
         c_fails_its_turn(&mut w);
     }
 }
@@ -549,15 +556,17 @@ fn repeated_detours_back_off() {
 fn a_routes_target_backs_off_after_missed_turns() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
-    w.peer("b", |p| (p.eni, p.denied) = (Some(eni("eni-b")), [(table("rtb-1"), "no".into())].into()));
-    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| {
+        (p.eni, p.denied_resources) = (Some(eni("eni-b")), [(table("rtb-1"), "no".into())].into())
+    });
+    w.peer("c", |p| p.is_reachable = false);
     // b's failure as the owner is its first strike.
     for wait in [10, 20, 40] {
         let began = w.now;
         while w.transfers().is_empty() && w.now.since(began) < secs(60) {
             w.run_by(ms(100), ms(100));
         }
-        assert_eq!((w.transfers(), w.cause()), (vec![B], Cause::Unserved));
+        assert_eq!((w.transfers(), w.cause()), (vec![B], SwitchoverCause::Unserved));
         assert_eq!(w.now.since(began).as_secs(), wait);
         w.forget();
         w.lead(w.view.term.0 + 2);
@@ -577,9 +586,9 @@ fn distrust_of_old_reads_ignores_wall_clocks() {
 
 /// Returns a new owner with a `policy.min_hold_s` of five minutes. b has just lost the VIP and reports again. c is
 /// down.
-fn with_long_hold(report_of_b: impl FnOnce(&mut Peer)) -> World {
-    let mut w = World::failed_over_with(|s| s.tunable.min_hold = secs(300));
-    w.peer("c", |p| p.reachable = false);
+fn with_long_hold(report_of_b: impl FnOnce(&mut PeerReport)) -> World {
+    let mut w = World::failed_over_with(|s| s.reloadable.min_hold = secs(300));
+    w.peer("c", |p| p.is_reachable = false);
     w.peer("b", report_of_b);
     w
 }
@@ -606,12 +615,12 @@ fn a_long_hold_delays_no_detour() {
 
 /// Returns an owner whose configuration has just gained rtb-3, which has no route yet.
 fn with_new_table() -> World {
-    let mut w = World::steady_with(|s| s.tunable.create_missing = true);
-    w.peer("b", |p| p.reachable = false);
+    let mut w = World::steady_with(|s| s.reloadable.create_missing = true);
+    w.peer("b", |p| p.is_reachable = false);
     w.peer("c", |p| p.applied = u64::MAX);
     w.cloud.tables.push(table("rtb-3"));
-    w.cloud.routes.insert(route("rtb-3"), Observed::Missing);
-    w.event(Event::Configured(Tunable {
+    w.cloud.routes.insert(route("rtb-3"), ObservedRoute::Missing);
+    w.event(Event::ConfigReloaded(ReloadableSettings {
         tables: w.cloud.tables.clone(),
         ..super::reload::current_tunable(&w)
     }));
@@ -624,14 +633,14 @@ fn only_proof_moves_working_routes_for_a_denial() {
     let before_denial = w.now;
     w.deny.insert(table("rtb-3"));
     w.run(secs(1));
-    w.peer("c", |p| (p.applied, p.allowed) = (u64::MAX, [(table("rtb-3"), before_denial)].into()));
+    w.peer("c", |p| (p.applied, p.allowed_resources) = (u64::MAX, [(table("rtb-3"), before_denial)].into()));
     w.run(secs(1));
     assert_eq!(w.transfers(), [], "the policy may have changed since");
     w.proves_permission("c", "rtb-3", |p| p.applied = u64::MAX);
     w.forget();
     w.until(|w| !w.told(is_swap).is_empty());
     w.run(ms(50));
-    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], SwitchoverCause::Unserved));
 }
 
 /// A follower notices the correction before the owner does.
@@ -666,11 +675,11 @@ fn a_refused_new_table_moves_nothing() {
 fn a_follower_checks_a_needed_permission_at_once() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    w.peer("b", |p| p.denied = [(table("rtb-2"), "no".into())].into());
+    w.peer("b", |p| p.denied_resources = [(table("rtb-2"), "no".into())].into());
     assert!(w.dry_runs.is_empty(), "the route is right");
     for _ in 0..20 {
         w.peer("b", |p| {
-            (p.denied, p.wrong_routes) =
+            (p.denied_resources, p.wrong_routes) =
                 ([(table("rtb-2"), "no".into())].into(), [(route("rtb-2"), None)].into());
         });
         w.run(secs(1));

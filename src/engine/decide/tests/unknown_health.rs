@@ -4,11 +4,11 @@ use super::world::*;
 use crate::decide::*;
 use vipd_model::*;
 
-fn unknown(peer: &mut Peer) {
+fn unknown(peer: &mut PeerReport) {
     peer.health = Health::Unknown("no socket".into());
 }
 
-fn unhealthy(peer: &mut Peer) {
+fn unhealthy(peer: &mut PeerReport) {
     peer.health = Health::Unhealthy("down".into());
 }
 
@@ -18,7 +18,7 @@ fn unknown_health() -> Event {
 
 #[test]
 fn unknown_ranks_between_healthy_and_unhealthy() {
-    let chosen = |b: fn(&mut Peer), c: fn(&mut Peer)| {
+    let chosen = |b: fn(&mut PeerReport), c: fn(&mut PeerReport)| {
         let mut w = World::with(|s| s.eni = None);
         w.peer("b", b);
         w.peer("c", c);
@@ -39,7 +39,7 @@ fn a_leader_yields_only_if_known_to_be_worse() {
         let mut w = World::new();
         w.event(health);
         w.peer("b", unknown);
-        w.peer("c", if yields_to.is_empty() { |_: &mut Peer| {} } else { unhealthy });
+        w.peer("c", if yields_to.is_empty() { |_: &mut PeerReport| {} } else { unhealthy });
         w.lead(1);
         assert_eq!((w.claims(), w.transfers()), (usize::from(yields_to.is_empty()), yields_to));
     }
@@ -55,7 +55,7 @@ fn an_owner_of_unknown_health_stays() {
 
 #[test]
 fn an_unhealthy_owner_leaves_for_unknown_health() {
-    let left_for = |b: fn(&mut Peer), c: fn(&mut Peer)| {
+    let left_for = |b: fn(&mut PeerReport), c: fn(&mut PeerReport)| {
         let mut w = World::steady();
         w.peer("b", b);
         w.peer("c", c);
@@ -73,14 +73,14 @@ fn a_transfer_accepts_unknown_health() {
     for (to, chosen) in [(Some("b"), B), (None, C)] {
         let mut w = World::steady();
         w.peer("b", unknown);
-        w.ask(1, to, TransferMode::Do);
+        w.ask(1, to, TransferMode::Execute);
         w.apply_all();
         assert_eq!(w.transfers(), [chosen]);
     }
     let mut w = World::steady();
     w.peer("b", unknown);
     w.peer("c", unhealthy);
-    w.ask(1, None, TransferMode::Do);
+    w.ask(1, None, TransferMode::Execute);
     w.apply_all();
     assert_eq!(w.transfers(), [B], "better than a failover");
 }
@@ -96,7 +96,7 @@ fn a_health_move_avoids_the_previous_owner() {
 #[test]
 fn an_owner_without_haproxy_skips_min_hold() {
     let mut w = World::failed_over();
-    w.peer("c", |peer| peer.reachable = false);
+    w.peer("c", |peer| peer.is_reachable = false);
     w.event(Event::Health(Health::Absent("no socket".into()).into()));
     w.run(ms(200));
     assert_eq!(w.transfers(), [B]);
@@ -108,13 +108,13 @@ fn a_joint_membership_uses_the_new_voters() {
     let mut w = World::with(|s| s.eni = None);
     w.raft(|v| {
         v.nodes.insert(again, member("b", 90));
-        v.configs.push([ME, C, again].into());
+        v.voter_sets.push([ME, C, again].into());
     });
     w.lead(1);
     assert_eq!(w.transfers(), [again], "b has returned as a new incarnation");
 
     let mut w = World::with(|s| s.eni = None);
-    w.raft(|v| v.configs.push([ME, C].into()));
+    w.raft(|v| v.voter_sets.push([ME, C].into()));
     w.lead(1);
     assert_eq!(w.transfers(), [C], "b is leaving");
 }
@@ -122,12 +122,12 @@ fn a_joint_membership_uses_the_new_voters() {
 #[test]
 fn owning_needs_a_quorum() {
     let mut w = World::steady();
-    assert!(w.engine.owns(w.now));
+    assert!(w.engine.is_owner_with_lease(w.now));
     w.hands.acknowledge = false;
     w.run(ms(300));
-    assert!(w.engine.is_owner() && !w.engine.owns(w.now));
+    assert!(w.engine.is_owner() && !w.engine.is_owner_with_lease(w.now));
     w.acknowledge();
-    assert!(w.engine.owns(w.now));
+    assert!(w.engine.is_owner_with_lease(w.now));
     w.follow(3, Some(B));
-    assert!(!w.engine.owns(w.now));
+    assert!(!w.engine.is_owner_with_lease(w.now));
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::decide::*;
-use crate::ledger::Command;
-use vipd_model::route::{CloudError, Outcome};
+use crate::ledger::LedgerCommand;
+use vipd_model::route::{CloudError, SwapOutcome};
 use vipd_model::*;
 
 pub const ME: Incarnation = Incarnation(1);
@@ -31,8 +31,8 @@ pub fn route(text: &str) -> RouteKey {
     RouteKey::Overlay { table: table(text), vip: vip() }
 }
 
-pub fn at(eni_id: &str) -> Observed {
-    Observed::Active(Some(eni(eni_id)))
+pub fn at(eni_id: &str) -> ObservedRoute {
+    ObservedRoute::Active(Some(eni(eni_id)))
 }
 
 pub fn ms(n: u64) -> Duration {
@@ -43,8 +43,8 @@ pub fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-pub fn done() -> Outcome {
-    Outcome::Done { request_id: Some("req".into()) }
+pub fn done() -> SwapOutcome {
+    SwapOutcome::Done { request_id: Some("req".into()) }
 }
 
 pub fn timeout() -> CloudError {
@@ -56,7 +56,7 @@ pub fn unreachable() -> CloudError {
     CloudError::Unreachable { action: "DescribeRouteTables", endpoint, message }
 }
 
-pub fn unauthorized(table: &Resource) -> CloudError {
+pub fn unauthorized(table: &RouteResource) -> CloudError {
     CloudError::Unauthorized {
         action: "ReplaceRoute",
         resource: format!("arn:aws:ec2:eu-west-1:123456789012:route-table/{table}"),
@@ -64,50 +64,50 @@ pub fn unauthorized(table: &Resource) -> CloudError {
     }
 }
 
-pub fn healthy() -> Peer {
-    Peer {
-        reachable: true,
+pub fn healthy() -> PeerReport {
+    PeerReport {
+        is_reachable: true,
         health: Health::Healthy,
         applied: 0,
-        quarantined: false,
+        is_quarantined: false,
         ineligible: None,
         eni: None,
         has_addresses: false,
         serves_some: false,
         proxies_down: None,
-        refused: Default::default(),
-        reached: None,
-        cut_off: None,
-        denied: Default::default(),
-        says: None,
+        refused_vips: Default::default(),
+        ec2_reached_at: None,
+        ec2_problem: None,
+        denied_resources: Default::default(),
+        self_description: None,
         relay: None,
-        disk: None,
-        ..Peer::default()
+        disk_problem: None,
+        ..PeerReport::default()
     }
 }
 
-pub fn member(n: &str, priority: u32) -> Member {
+pub fn member(n: &str, priority: u32) -> MemberDescription {
     let peer = format!("{n}:7400");
-    Member { name: name(n), peer, admin: None, zone: None, priority, witness: false }
+    MemberDescription { name: name(n), peer, admin: None, zone: None, priority, witness: false }
 }
 
 /// A member's settings, and the group that it is in.
 #[derive(Clone)]
 pub struct Setup {
-    pub settings: Settings,
-    pub members: Vec<Member>,
+    pub settings: MemberSettings,
+    pub members: Vec<MemberDescription>,
 }
 
 impl std::ops::Deref for Setup {
-    type Target = Settings;
+    type Target = MemberSettings;
 
-    fn deref(&self) -> &Settings {
+    fn deref(&self) -> &MemberSettings {
         &self.settings
     }
 }
 
 impl std::ops::DerefMut for Setup {
-    fn deref_mut(&mut self) -> &mut Settings {
+    fn deref_mut(&mut self) -> &mut MemberSettings {
         &mut self.settings
     }
 }
@@ -116,8 +116,8 @@ pub fn setup() -> Setup {
     Setup { settings: settings(), members: vec![member("a", 100), member("b", 90), member("c", 80)] }
 }
 
-fn settings() -> Settings {
-    Settings {
+fn settings() -> MemberSettings {
+    MemberSettings {
         me: name("a"),
         my_incarnation: ME,
         vips: vec![vip()],
@@ -129,18 +129,18 @@ fn settings() -> Settings {
         attempt_timeout: ms(1000),
         address_lifetime: None,
         relay_limit: Duration::ZERO,
-        tunable: Tunable {
-            own: member("a", 100),
-            routing: Routing::Single,
+        reloadable: ReloadableSettings {
+            own_description: member("a", 100),
+            routing: RoutingMode::Single,
             table_zones: Default::default(),
             tables: vec![table("rtb-1"), table("rtb-2")],
             create_missing: false,
-            reconcile: secs(10),
-            on_unreachable: OnUnreachable::Move,
+            reconcile_interval: secs(10),
+            on_unreachable: UnreachablePortPolicy::Move,
             service_ports: Default::default(),
             required_backends: ["app", "db"].map(String::from).into(),
             shutdown_wait: secs(30),
-            on_quorum_loss: OnQuorumLoss::Hold,
+            on_quorum_loss: QuorumLossPolicy::Hold,
             failback: false,
             min_hold: secs(10),
         },
@@ -155,7 +155,7 @@ pub fn swapped(effects: &[Effect]) -> Vec<&str> {
     effects.iter().filter_map(of).collect()
 }
 
-pub fn proposed(effects: &[Effect]) -> Vec<&Command> {
+pub fn proposed(effects: &[Effect]) -> Vec<&LedgerCommand> {
     let of = |e| match e {
         &Effect::Propose(ref command) => Some(command),
         _ => None,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::decide::*;
-use crate::ledger::{Cause, Command, Ledger};
-use vipd_model::route::{CloudError, Destination, ObservedRoutes, Outcome, Swap, Verb};
+use crate::ledger::{Ledger, LedgerCommand, SwitchoverCause};
+use vipd_model::route::{CloudError, ObservedRoutes, RouteDestination, RouteSwap, SwapAction, SwapOutcome};
 use vipd_model::*;
 
 pub(super) use super::words::*;
@@ -53,22 +53,22 @@ pub(super) struct World {
     /// The permit that the gate holds, if it is open.
     pub gate: Option<Permit>,
     /// The commands that are proposed but not yet applied, each with the term of its proposal.
-    pub log: VecDeque<(Term, Command)>,
+    pub log: VecDeque<(Term, LedgerCommand)>,
     /// The swaps in flight.
-    pub air: Vec<(Swap, Permit)>,
+    pub air: Vec<(RouteSwap, Permit)>,
     /// The DryRuns in flight.
-    pub dry_runs: Vec<Swap>,
+    pub dry_runs: Vec<RouteSwap>,
     /// The resources that this member has no permission to change.
-    pub deny: BTreeSet<Resource>,
+    pub deny: BTreeSet<RouteResource>,
     /// The tables for which a DryRun fails because the route does not exist.
-    pub without_route: BTreeSet<Resource>,
+    pub without_route: BTreeSet<RouteResource>,
     /// The start times of the reads in flight.
     pub asked: Vec<Time>,
     /// The routes and Elastic IPs that a read would show.
     pub cloud: ObservedRoutes,
     /// The VIPs on this member's interface.
     pub present: BTreeSet<Vip>,
-    pub answers: Vec<(RequestId, Result<Answer, Refusal>)>,
+    pub answers: Vec<(RequestId, Result<ControlResponse, RequestRefusal>)>,
     /// Every effect since the last [`forget`](Self::forget), with its time.
     pub past_effects: Vec<(Time, Effect)>,
     /// The address changes that the kernel has not carried out yet.
@@ -79,7 +79,7 @@ pub(super) struct World {
     /// The terms in which this member has started a leadership transfer.
     pub transferred_terms: BTreeSet<Term>,
     /// The membership change in progress.
-    pub member_change: Option<Change>,
+    pub member_change: Option<MembershipChange>,
     pub transcript: Option<super::transcripts::Transcript>,
 }
 
@@ -105,19 +105,19 @@ impl World {
     pub(super) fn restarted_without(unheard: &[&str], change: impl FnOnce(&mut Setup)) -> Self {
         let mut settings = setup();
         change(&mut settings);
-        settings.tunable.own = settings.members[0].clone();
+        settings.reloadable.own_description = settings.members[0].clone();
         let now = Time::from_millis(100_000);
         let ids = || (1..).map(Incarnation).zip(&settings.members);
         let view = RaftView {
-            role: Role::Follower,
-            configs: vec![ids().map(|(id, _)| id).collect()],
+            role: RaftRole::Follower,
+            voter_sets: vec![ids().map(|(id, _)| id).collect()],
             nodes: ids().map(|(id, m)| (id, m.clone())).collect(),
-            membership: 1,
+            membership_version: 1,
             ..RaftView::default()
         };
         let mut cloud =
-            ObservedRoutes { tables: settings.tunable.tables.clone(), ..ObservedRoutes::default() };
-        for t in &settings.tunable.tables {
+            ObservedRoutes { tables: settings.reloadable.tables.clone(), ..ObservedRoutes::default() };
+        for t in &settings.reloadable.tables {
             for vip in &settings.vips {
                 let key = RouteKey::Overlay { table: t.clone(), vip: *vip };
                 cloud.routes.insert(key, at("eni-b"));
@@ -125,7 +125,7 @@ impl World {
         }
         let wall = WallMs(0);
         let mut world = Self {
-            engine: Engine::new(settings.settings.clone(), Now { time: now, wall }),
+            engine: Engine::new(settings.settings.clone(), StepTime { time: now, wall }),
             settings,
             ledger: Ledger::default(),
             index: 0,
@@ -152,7 +152,7 @@ impl World {
         world.raft(|_| {});
         for m in world.settings.members.clone() {
             if m.name != world.settings.me && !unheard.contains(&m.name.as_str()) {
-                world.event(Event::Peer(m.name, healthy()));
+                world.event(Event::PeerReported(m.name, healthy()));
             }
         }
         world.answer_reads();
@@ -198,7 +198,7 @@ impl World {
             let best = self.promises.entry((*term, *from)).or_insert(until);
             *best = until.max(*best);
         }
-        let now = Now { time: self.now, wall: self.wall() };
+        let now = StepTime { time: self.now, wall: self.wall() };
         let noted = self.transcript.as_mut().map(|transcript| (transcript, event.clone()));
         let effects = self.engine.step(now, event);
         if let Some((transcript, event)) = noted {
@@ -219,14 +219,14 @@ impl World {
     }
 
     pub(super) fn lead(&mut self, term: u64) -> Vec<Effect> {
-        self.raft(|v| (v.role, v.term, v.leader) = (Role::Leader, Term(term), Some(ME)))
+        self.raft(|v| (v.role, v.term, v.leader) = (RaftRole::Leader, Term(term), Some(ME)))
     }
 
     pub(super) fn follow(&mut self, term: u64, leader: Option<Incarnation>) -> Vec<Effect> {
         if leader.is_some() {
-            self.view.heard = Some(self.now);
+            self.view.last_append_at = Some(self.now);
         }
-        self.raft(|v| (v.role, v.term, v.leader) = (Role::Follower, Term(term), leader))
+        self.raft(|v| (v.role, v.term, v.leader) = (RaftRole::Follower, Term(term), leader))
     }
 
     /// b acknowledges an append that was sent just now, and grants a lease of 200 ms.
@@ -243,7 +243,7 @@ impl World {
         self.cloud.routes.values_mut().for_each(|route| *route = at(to));
     }
 
-    pub(super) fn apply(&mut self, term: Term, command: &Command) -> Vec<Effect> {
+    pub(super) fn apply(&mut self, term: Term, command: &LedgerCommand) -> Vec<Effect> {
         self.index += 1;
         self.ledger.apply(self.index, term.0, command);
         if let Some(transcript) = &mut self.transcript {
@@ -283,7 +283,7 @@ impl World {
     }
 
     pub(super) fn claimed_at(&mut self, who: &str, term: u64, routes: &[&str], at: WallMs) -> Vec<Effect> {
-        let claim = Command::Claim {
+        let claim = LedgerCommand::Claim {
             member: name(who),
             term: Term(term),
             at,
@@ -298,12 +298,12 @@ impl World {
 
     pub(super) fn hand_over_for(
         &mut self,
-        cause: Option<Cause>,
+        cause: Option<SwitchoverCause>,
         from: &str,
         to: &str,
         term: u64,
     ) -> Vec<Effect> {
-        let handover = Command::Handover {
+        let handover = LedgerCommand::Handover {
             from: name(from),
             to: name(to),
             term: Term(term),
@@ -320,7 +320,7 @@ impl World {
     }
 
     /// Like [`there_and_back`](Self::there_and_back), with the cause for which `who` hands back.
-    pub(super) fn there_and_back_for(&mut self, cause: Option<Cause>, who: &str) {
+    pub(super) fn there_and_back_for(&mut self, cause: Option<SwitchoverCause>, who: &str) {
         let (id, term) = (self.settings.members.iter().position(|m| m.name == name(who)), self.view.term.0);
         let id = id.map(|at| Incarnation(at as u64 + 1));
         self.follow(term + 1, id);
@@ -335,9 +335,9 @@ impl World {
     /// Applies the entry that ends the move of the latest claim.
     pub(super) fn end_move(&mut self, in_sync: bool) -> Vec<Effect> {
         let claim = self.ledger.claim.clone().expect("a claim");
-        let moved = Command::Moved {
+        let moved = LedgerCommand::Moved {
             epoch: claim.epoch,
-            phases: crate::ledger::Phases::default(),
+            phases: crate::ledger::MovePhases::default(),
             total_us: 1,
             in_sync,
             request_ids: vec![],
@@ -392,13 +392,13 @@ impl World {
         for (swap, permit) in std::mem::take(&mut self.air) {
             let denied = self.deny.contains(&swap.route.resource());
             let outcome =
-                if denied { Outcome::Refused(unauthorized(&swap.route.resource())) } else { done() };
+                if denied { SwapOutcome::Refused(unauthorized(&swap.route.resource())) } else { done() };
             self.finish_one(swap, permit, outcome);
         }
     }
 
     /// Ends every swap in flight with `outcome`.
-    pub(super) fn finish(&mut self, outcome: &Outcome) -> Vec<Effect> {
+    pub(super) fn finish(&mut self, outcome: &SwapOutcome) -> Vec<Effect> {
         let mut all = Vec::new();
         for (swap, permit) in std::mem::take(&mut self.air) {
             all.extend(self.finish_one(swap, permit, outcome.clone()));
@@ -406,12 +406,18 @@ impl World {
         all
     }
 
-    pub(super) fn finish_one(&mut self, swap: Swap, permit: Permit, outcome: Outcome) -> Vec<Effect> {
-        if self.hands.fresh_reads && matches!(outcome, Outcome::Done { .. }) {
-            let target = Observed::Active(Some(swap.eni.clone()));
+    pub(super) fn finish_one(
+        &mut self,
+        swap: RouteSwap,
+        permit: Permit,
+        outcome: SwapOutcome,
+    ) -> Vec<Effect> {
+        if self.hands.fresh_reads && matches!(outcome, SwapOutcome::Done { .. }) {
+            let target = ObservedRoute::Active(Some(swap.eni.clone()));
             self.cloud.routes.insert(swap.route.clone(), target);
-            if let (RouteKey::Elastic { allocation }, Verb::Associate(ip)) = (&swap.route, swap.verb) {
-                let association = Some(Destination { eni: swap.eni.clone(), private_ip: Some(ip) });
+            if let (RouteKey::Elastic { allocation }, SwapAction::Associate(ip)) = (&swap.route, swap.action)
+            {
+                let association = Some(RouteDestination { eni: swap.eni.clone(), private_ip: Some(ip) });
                 self.cloud
                     .elastic_ips
                     .entry(allocation.clone())
@@ -423,7 +429,7 @@ impl World {
 
     /// Requests a transfer, as an operator.
     pub(super) fn ask(&mut self, id: u64, to: Option<&str>, mode: TransferMode) -> Vec<Effect> {
-        self.ask_by(id, to, mode, RequestedBy::Operator)
+        self.ask_by(id, to, mode, MoveInitiator::Operator)
     }
 
     pub(super) fn ask_by(
@@ -431,39 +437,53 @@ impl World {
         id: u64,
         to: Option<&str>,
         mode: TransferMode,
-        by: RequestedBy,
+        by: MoveInitiator,
     ) -> Vec<Effect> {
-        let what = Requested::Transfer {
+        let what = RequestedAction::Transfer {
             to: to.map(name),
-            reason: crate::ledger::Reason { cause: Cause::Operator, text: "asked".into() },
+            reason: crate::ledger::SwitchoverReason {
+                cause: SwitchoverCause::Operator,
+                text: "asked".into(),
+            },
             mode,
-            by,
+            initiator: by,
         };
-        self.request(id, what, WhilePaused::Refuse)
+        self.request(id, what, PausePolicy::Refuse)
     }
 
-    pub(super) fn order(&mut self, id: u64, what: Directive, while_paused: WhilePaused) -> Vec<Effect> {
-        self.request(id, Requested::Order(what), while_paused)
+    pub(super) fn order(&mut self, id: u64, what: OperatorOrder, while_paused: PausePolicy) -> Vec<Effect> {
+        self.request(id, RequestedAction::Order(what), while_paused)
     }
 
-    pub(super) fn request(&mut self, id: u64, what: Requested, while_paused: WhilePaused) -> Vec<Effect> {
+    pub(super) fn request(
+        &mut self,
+        id: u64,
+        what: RequestedAction,
+        while_paused: PausePolicy,
+    ) -> Vec<Effect> {
         // `--force` sets both `while_paused` and `is_forced`.
-        let (is_forced, deadline) = (while_paused == WhilePaused::Move, self.now + secs(10));
-        self.event(Event::Requested(Request { id: RequestId(id), what, while_paused, is_forced, deadline }))
+        let (is_forced, deadline) = (while_paused == PausePolicy::Move, self.now + secs(10));
+        self.event(Event::Requested(ControlRequest {
+            id: RequestId(id),
+            action: what,
+            pause_policy: while_paused,
+            is_forced,
+            deadline,
+        }))
     }
 
     /// Delivers a report from `who`. The report is that of a healthy member, apart from `change`.
-    pub(super) fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {
-        let mut peer = Peer { heard: self.now, ..healthy() };
+    pub(super) fn peer(&mut self, who: &str, change: impl FnOnce(&mut PeerReport)) -> Vec<Effect> {
+        let mut peer = PeerReport { received_at: self.now, ..healthy() };
         change(&mut peer);
-        self.event(Event::Peer(name(who), peer))
+        self.event(Event::PeerReported(name(who), peer))
     }
 
     /// `who` reports that EC2 has just let it change the table `id`.
-    pub(super) fn proves_permission(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
+    pub(super) fn proves_permission(&mut self, who: &str, id: &str, change: impl FnOnce(&mut PeerReport)) {
         let allowed = [(table(id), self.now)].into();
         self.peer(who, |peer| {
-            peer.allowed = allowed;
+            peer.allowed_resources = allowed;
             change(peer);
         });
     }
@@ -471,7 +491,7 @@ impl World {
     /// Makes b and c unreachable, so that this member has nobody to hand over to.
     pub(super) fn without_others(mut self) -> Self {
         for other in ["b", "c"] {
-            self.peer(other, |p| p.reachable = false);
+            self.peer(other, |p| p.is_reachable = false);
         }
         self
     }
@@ -516,7 +536,7 @@ impl World {
         let end = self.now + by;
         while self.now < end {
             self.now = (self.now + step).min(end);
-            if self.hands.acknowledge && self.view.role == Role::Leader {
+            if self.hands.acknowledge && self.view.role == RaftRole::Leader {
                 for id in self.view.nodes.keys().copied().filter(|id| *id != ME).collect::<Vec<_>>() {
                     self.acknowledge_by(id);
                 }
@@ -530,12 +550,12 @@ impl World {
     /// Repeats the reports of the members that serve a table or an Elastic IP. The age of other reports does not
     /// matter.
     fn repeat_reports(&mut self) {
-        let is_due = |(name, report): &(&Name, &Peer)| {
-            let is_old = report.reachable && self.now.since(report.heard) >= timing::REPORT_INTERVAL;
+        let is_due = |(name, report): &(&Name, &PeerReport)| {
+            let is_old = report.is_reachable && self.now.since(report.received_at) >= timing::REPORT_INTERVAL;
             self.hands.report && is_old && self.ledger.assignment.has_member(name)
         };
-        let repeat = |(name, report): (&Name, &Peer)| {
-            Event::Peer(name.clone(), Peer { heard: self.now, ..report.clone() })
+        let repeat = |(name, report): (&Name, &PeerReport)| {
+            Event::PeerReported(name.clone(), PeerReport { received_at: self.now, ..report.clone() })
         };
         let events: Vec<Event> = self.engine.peers().iter().filter(is_due).map(repeat).collect();
         for event in events {
@@ -586,7 +606,7 @@ impl World {
     }
 
     /// Returns the cause of the ledger's handover.
-    pub(super) fn cause(&self) -> Cause {
+    pub(super) fn cause(&self) -> SwitchoverCause {
         self.ledger.handover.as_ref().expect("a handover").cause()
     }
 
@@ -597,12 +617,12 @@ impl World {
 
     /// Counts the claims that this member has proposed.
     pub(super) fn claims(&self) -> usize {
-        self.told(|e| matches!(e, Effect::Propose(Command::Claim { .. }))).len()
+        self.told(|e| matches!(e, Effect::Propose(LedgerCommand::Claim { .. }))).len()
     }
 
     /// Counts the logged notices that match `fits`.
-    pub(super) fn stories(&self, fits: impl Fn(&Notice) -> bool) -> usize {
-        self.told(|e| matches!(e, Effect::Report(s) if fits(s))).len()
+    pub(super) fn stories(&self, fits: impl Fn(&LogNotice) -> bool) -> usize {
+        self.told(|e| matches!(e, Effect::Notify(s) if fits(s))).len()
     }
 
     pub(super) fn transfers(&self) -> Vec<Incarnation> {

@@ -4,24 +4,29 @@ use super::host_notices::notice;
 use super::reload::current_tunable;
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{Cause, Command};
+use crate::ledger::{LedgerCommand, SwitchoverCause};
 use vipd_model::route::CloudError;
 use vipd_model::*;
 
 pub(super) fn zonal(setup: &mut Setup) {
-    setup.tunable.routing = Routing::Zonal;
-    setup.tunable.tables = ["rtb-1", "rtb-2", "rtb-3"].map(table).to_vec();
-    setup.tunable.table_zones =
-        setup.tunable.tables.iter().cloned().zip(["za", "zb", "zc"].map(|zone| Some(name(zone)))).collect();
+    setup.reloadable.routing = RoutingMode::Zonal;
+    setup.reloadable.tables = ["rtb-1", "rtb-2", "rtb-3"].map(table).to_vec();
+    setup.reloadable.table_zones = setup
+        .reloadable
+        .tables
+        .iter()
+        .cloned()
+        .zip(["za", "zb", "zc"].map(|zone| Some(name(zone))))
+        .collect();
     setup.members.iter_mut().for_each(|member| member.zone = Some(format!("z{}", member.name)));
 }
 
 impl World {
     /// Delivers a report from `who`. Apart from `change`, it serves with zonal routing and has applied the whole log.
-    pub(super) fn reports(&mut self, who: &str, change: impl FnOnce(&mut Peer)) {
+    pub(super) fn reports(&mut self, who: &str, change: impl FnOnce(&mut PeerReport)) {
         let applied = self.index;
         self.peer(who, |peer| {
-            (peer.eni, peer.routing) = (Some(eni(&format!("eni-{who}"))), Some(Routing::Zonal));
+            (peer.eni, peer.routing) = (Some(eni(&format!("eni-{who}"))), Some(RoutingMode::Zonal));
             (peer.has_addresses, peer.applied) = (true, applied);
             change(peer);
         });
@@ -48,8 +53,9 @@ impl World {
 
     /// Returns one letter for each table: the member that its route points at, or a dash.
     pub(super) fn targets(&self) -> String {
-        let behind =
-            |target: &Observed| ["a", "b", "c"].into_iter().find(|who| *target == at(&format!("eni-{who}")));
+        let behind = |target: &ObservedRoute| {
+            ["a", "b", "c"].into_iter().find(|who| *target == at(&format!("eni-{who}")))
+        };
         self.cloud.routes.values().map(|target| behind(target).unwrap_or("-")).collect()
     }
 
@@ -61,11 +67,14 @@ impl World {
     /// Reloads the configuration with these tables. Later reads list no others.
     fn manage_tables(&mut self, tables: &[&str]) {
         self.cloud.tables = tables.iter().map(|id| table(id)).collect();
-        self.event(Event::Configured(Tunable { tables: self.cloud.tables.clone(), ..current_tunable(self) }));
+        self.event(Event::ConfigReloaded(ReloadableSettings {
+            tables: self.cloud.tables.clone(),
+            ..current_tunable(self)
+        }));
     }
 
     /// Stops managing rtb-2, and returns the target of its route.
-    fn drop_second_table(&mut self) -> Observed {
+    fn drop_second_table(&mut self) -> ObservedRoute {
         let target = self.cloud.routes.remove(&route("rtb-2")).expect("a route");
         self.manage_tables(&["rtb-1", "rtb-3"]);
         self.run(secs(1));
@@ -85,7 +94,7 @@ impl World {
     }
 }
 
-pub(super) fn dead(peer: &mut Peer) {
+pub(super) fn dead(peer: &mut PeerReport) {
     peer.health = Health::Unhealthy("dead".into());
 }
 
@@ -109,9 +118,9 @@ fn zonal_routing_replaces_the_old_directions() {
         .past_effects
         .iter()
         .filter_map(|(_, effect)| if let Effect::Relay(plan) = effect { Some(plan) } else { None });
-    let directed: Vec<_> = plans.map(|plan| plan.directed.first()).collect();
+    let directed: Vec<_> = plans.map(|plan| plan.directed_hosts.first()).collect();
     let (_, newest) = directed.iter().flatten().next_back().expect("directions");
-    assert!(newest.new.is_none() && !newest.holders.is_empty(), "{newest:?}");
+    assert!(newest.new_connections_to.is_none() && !newest.holders.is_empty(), "{newest:?}");
     assert_eq!(directed.last(), Some(&None), "each member directs its own kernel again");
 }
 
@@ -124,15 +133,16 @@ fn a_new_owner_directs_a_host_without_tables() {
     w.run(secs(1));
     ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
     w.relay_finds(|_| {});
-    let directed = |w: &World| Vec::from_iter(w.relay_plan().directed.into_iter().map(|(host, _)| host));
+    let directed =
+        |w: &World| Vec::from_iter(w.relay_plan().directed_hosts.into_iter().map(|(host, _)| host));
     assert_eq!(directed(&w), []);
     w.lead(2);
     w.run(ms(200));
     assert_eq!(directed(&w), [name("b")]);
-    assert_eq!(w.relay_plan().released, ["a", "c"].map(name));
+    assert_eq!(w.relay_plan().released_hosts, ["a", "c"].map(name));
     w.run(secs(1));
     assert_eq!(directed(&w), []);
-    assert_eq!(w.relay_plan().released, ["a", "b", "c"].map(name));
+    assert_eq!(w.relay_plan().released_hosts, ["a", "b", "c"].map(name));
 }
 
 #[test]
@@ -142,17 +152,20 @@ fn the_owner_releases_no_silent_host() {
     w.lead(1);
     w.settle();
     w.relay_finds(|_| {});
-    assert_eq!(w.relay_plan().released, ["a", "b", "c"].map(name));
-    let heard = Contact { serves: Some(true), ..Contact::default() };
+    assert_eq!(w.relay_plan().released_hosts, ["a", "b", "c"].map(name));
+    let heard = PeerContact { serves: Some(true), ..PeerContact::default() };
     w.reports("b", |peer| {
         super::former_owner::has_relay(peer);
         peer.contacts = [(name("c"), heard)].into();
     });
     w.reports("c", |peer| {
         super::former_owner::has_relay(peer);
-        peer.reachable = false;
+        peer.is_reachable = false;
     });
-    assert_eq!((w.relay_plan().directed, w.relay_plan().released), (vec![], vec![name("a"), name("b")]));
+    assert_eq!(
+        (w.relay_plan().directed_hosts, w.relay_plan().released_hosts),
+        (vec![], vec![name("a"), name("b")])
+    );
 }
 
 #[test]
@@ -160,15 +173,15 @@ fn the_leader_asks_before_a_report_expires() {
     let mut w = World::in_zones();
     let heard = w.now;
     w.hands.report = false;
-    w.reports("c", |peer| peer.heard = heard);
+    w.reports("c", |peer| peer.received_at = heard);
     let is_missed = |w: &World| w.engine.contacts().get(&name("c")).is_some_and(|contact| contact.is_missed);
     w.run(ms(1_900));
     assert!(!is_missed(&w));
     w.run(ms(200));
     assert!(is_missed(&w), "although c acknowledges every append");
-    let answer = Contact { serves: Some(true), ..Contact::default() };
+    let answer = PeerContact { serves: Some(true), ..PeerContact::default() };
     w.reports("b", |peer| peer.contacts = [(name("c"), answer)].into());
-    w.reports("c", |peer| (peer.heard, peer.reachable) = (heard, false));
+    w.reports("c", |peer| (peer.received_at, peer.is_reachable) = (heard, false));
     w.run(secs(5));
     assert_eq!(w.targets(), "abc");
 }
@@ -177,7 +190,7 @@ fn the_leader_asks_before_a_report_expires() {
 #[test]
 fn zonal_routing_waits_for_every_member() {
     let mut w = World::zonal_with(|_| {});
-    w.reports("c", |peer| peer.routing = Some(Routing::Single));
+    w.reports("c", |peer| peer.routing = Some(RoutingMode::Single));
     w.lead(1);
     w.run(secs(8));
     assert_eq!(w.targets(), "aaa");
@@ -188,7 +201,7 @@ fn zonal_routing_waits_for_every_member() {
 
 #[test]
 fn single_routing_writes_no_zonal_entries() {
-    let mut w = World::zonal_with(|setup| setup.tunable.routing = Routing::Single);
+    let mut w = World::zonal_with(|setup| setup.reloadable.routing = RoutingMode::Single);
     w.lead(1);
     w.run(secs(8));
     assert!(!serde_json::to_string(&w.ledger).expect("JSON").contains("upgraded"));
@@ -228,7 +241,7 @@ fn poor_links_delay_a_reassignment() {
 #[test]
 fn a_restart_makes_no_link_poor() {
     let mut w = after_c_was_late(ms(100));
-    w.reports("c", |peer| peer.quarantined = true);
+    w.reports("c", |peer| peer.is_quarantined = true);
     w.run(ms(300));
     w.reports("c", |_| {});
     w.run_with(&[C], ms(400));
@@ -242,7 +255,7 @@ fn a_replacement_inherits_no_poor_link() {
     w.raft(|view| {
         let member = view.nodes.remove(&C).expect("c is a member");
         view.nodes.insert(new, member);
-        view.configs = vec![[ME, B, new].into()];
+        view.voter_sets = vec![[ME, B, new].into()];
     });
     w.run_with(&[new], ms(400));
     assert_eq!(w.targets(), "aac");
@@ -252,8 +265,10 @@ fn a_replacement_inherits_no_poor_link() {
 fn failed_probes_override_poor_links() {
     let mut w = after_c_was_late(secs(1));
     w.run_with(&[C], ms(500));
-    let ports = Ports { closed: [80].into_iter().collect(), ..Ports::default() };
-    w.reports("c", |peer| peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into());
+    let ports = ProbedPorts { closed: [80].into_iter().collect(), ..ProbedPorts::default() };
+    w.reports("c", |peer| {
+        peer.contacts = [(name("b"), PeerContact { ports, ..PeerContact::default() })].into()
+    });
     w.run_with(&[C], ms(20));
     assert_ne!(w.targets(), "abc");
 }
@@ -262,7 +277,7 @@ fn failed_probes_override_poor_links() {
 fn poor_links_keep_an_unreporting_member_only_briefly() {
     let mut w = after_c_was_late(secs(1));
     let heard = w.now.before(ms(2_500));
-    w.reports("b", |peer| (peer.reachable, peer.heard) = (false, heard));
+    w.reports("b", |peer| (peer.is_reachable, peer.received_at) = (false, heard));
     w.run(ms(2_400));
     assert_eq!(w.targets(), "abc");
     w.run(ms(200));
@@ -283,14 +298,17 @@ fn the_only_listening_haproxy_keeps_its_tables() {
     {
         let mut w = World::in_zones();
         // The owner stays, because b cannot be elected yet.
-        w.reports("b", |peer| peer.quarantined = true);
+        w.reports("b", |peer| peer.is_quarantined = true);
         w.reports("c", dead);
         w.event(Event::Health(Health::Absent("no socket".into()).into()));
         w.run(secs(1));
         assert_eq!(w.targets(), "bbb");
-        let probed = |listens: bool| Contact {
-            ports: Ports { open: listens.then_some(443).into_iter().collect(), ..Ports::default() },
-            ..Contact::default()
+        let probed = |listens: bool| PeerContact {
+            ports: ProbedPorts {
+                open: listens.then_some(443).into_iter().collect(),
+                ..ProbedPorts::default()
+            },
+            ..PeerContact::default()
         };
         w.reports("c", |peer| {
             dead(peer);
@@ -308,7 +326,7 @@ fn a_restarted_member_is_probed_at_its_old_ports() {
     let mut w = World::in_zones();
     let probed = |w: &World| w.engine.probe_plan().targets[&name("b")].0.len();
     w.reports("b", |peer| peer.service_ports = vec![([10, 0, 0, 2], 443).into()]);
-    w.reports("b", |peer| peer.quarantined = true);
+    w.reports("b", |peer| peer.is_quarantined = true);
     assert_eq!(probed(&w), 1);
     w.reports("b", |_| {});
     assert_eq!(probed(&w), 0);
@@ -344,7 +362,7 @@ fn a_recent_failure_outweighs_the_zone() {
     for (healthy_for, targets) in [(secs(1), "aaa"), (secs(11), "abb")] {
         let mut w = World::zonal_with(|setup| {
             setup.members[2].zone = Some("zb".into());
-            setup.tunable.table_zones.insert(table("rtb-3"), Some(name("zb")));
+            setup.reloadable.table_zones.insert(table("rtb-3"), Some(name("zb")));
         });
         w.lead(1);
         w.settle();
@@ -370,9 +388,11 @@ fn a_possibly_shared_failure_moves_nothing() {
 #[test]
 fn a_failover_swaps_only_orphaned_tables() {
     let mut w = World::in_zones();
-    let tunable =
-        Tunable { tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(), ..current_tunable(&w) };
-    w.event(Event::Configured(tunable));
+    let tunable = ReloadableSettings {
+        tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(),
+        ..current_tunable(&w)
+    };
+    w.event(Event::ConfigReloaded(tunable));
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
     w.end_move(true);
@@ -394,7 +414,7 @@ fn a_briefly_stalled_owner_keeps_its_table() {
     w.forget();
     w.lead(3);
     w.run_with(&[C], ms(10));
-    assert_eq!(w.claim().kind, crate::ledger::Kind::Failover);
+    assert_eq!(w.claim().kind, crate::ledger::MoveKind::Failover);
     w.run(secs(1));
     assert_eq!((w.swaps(), w.targets()), (Vec::new(), "abc".into()));
 }
@@ -418,12 +438,13 @@ fn swaps_of_one_route_never_overlap() {
 
 #[test]
 fn only_a_repeated_swap_backs_off() {
-    let to = |who| route::Swap { route: route("rtb-2"), eni: eni(who), verb: route::Verb::Replace };
+    let to =
+        |who| route::RouteSwap { route: route("rtb-2"), eni: eni(who), action: route::SwapAction::Replace };
     let (mut backoff, start) =
         (crate::decide::swaps::rewrites::RewriteBackoff::default(), Time::from_millis(1_000));
-    (0..3).for_each(|_| backoff.wrote(&to("eni-b"), start));
+    (0..3).for_each(|_| backoff.on_sent(&to("eni-b"), start));
     assert!(!backoff.allows(&to("eni-b"), start + ms(3_999)) && backoff.allows(&to("eni-a"), start));
-    backoff.wrote(&to("eni-a"), start);
+    backoff.on_sent(&to("eni-a"), start);
     assert!(backoff.allows(&to("eni-b"), start), "the route returns");
     assert!(!backoff.allows(&to("eni-a"), start + ms(999)) && backoff.allows(&to("eni-a"), start + secs(1)));
 }
@@ -431,12 +452,12 @@ fn only_a_repeated_swap_backs_off() {
 #[test]
 fn a_pause_moves_only_a_lost_members_tables() {
     let mut w = World::in_zones();
-    w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+    w.apply(Term(1), &LedgerCommand::Pause { at: WallMs(0) });
     w.reports("b", dead);
     w.run(secs(12));
     assert_eq!(w.targets(), "abc");
-    w.order(1, Directive::Drain(name("c")), WhilePaused::Refuse);
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Paused))]);
+    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
+    assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::Paused))]);
     w.run_with(&[B], ms(400));
     assert_eq!(w.targets(), "aba");
     w.run(secs(12));
@@ -449,38 +470,38 @@ fn a_stopping_unhealthy_member_forwards_despite_a_pause() {
     ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::has_relay));
     w.lead(1);
     w.run(secs(16));
-    w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+    w.apply(Term(1), &LedgerCommand::Pause { at: WallMs(0) });
     w.unhealthy();
     w.run(secs(3));
     w.relay_finds(|_| {});
-    assert_eq!(w.relay_plan().directions.new, None, "the pause holds");
-    w.event(Event::Stopping(Stop::Daemon));
-    assert_eq!(w.relay_plan().directions.new, Some(name("b")));
+    assert_eq!(w.relay_plan().directions.new_connections_to, None, "the pause holds");
+    w.event(Event::StopSignaled(StopScope::Daemon));
+    assert_eq!(w.relay_plan().directions.new_connections_to, Some(name("b")));
 }
 
 #[test]
 fn a_drain_is_answered_after_the_read_back() {
     let mut w = World::in_zones();
     w.hands.fresh_reads = false;
-    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
     w.run(secs(11));
-    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::StillServes(name("b"))))]);
+    assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::StillServes(name("b"))))]);
     w.cloud.routes.insert(route("rtb-2"), at("eni-a"));
-    w.order(2, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.order(2, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
     w.run(secs(2));
-    assert_eq!(w.answers.last(), Some(&(RequestId(2), Ok(Answer::Kept))));
+    assert_eq!(w.answers.last(), Some(&(RequestId(2), Ok(ControlResponse::Applied))));
 }
 
 #[test]
 fn a_waiting_drain_does_not_undo_an_undrain() {
     let mut w = World::in_zones();
     w.hands.fresh_reads = false;
-    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
     w.run(secs(1));
-    w.order(2, Directive::Undrain(name("b")), WhilePaused::Refuse);
+    w.order(2, OperatorOrder::Undrain(name("b")), PausePolicy::Refuse);
     w.run(secs(2));
     assert!(w.engine.ledger().drained.is_empty());
-    assert!(w.answers.contains(&(RequestId(1), Err(Refusal::Undrained(name("b"))))));
+    assert!(w.answers.contains(&(RequestId(1), Err(RequestRefusal::Undrained(name("b"))))));
 }
 
 #[test]
@@ -527,15 +548,15 @@ fn a_readded_correct_table_is_not_written() {
 
 #[test]
 fn a_reverted_assignment_causes_no_swap() {
-    let mut w = World::zonal_with(|setup| setup.tunable.min_hold = secs(0));
+    let mut w = World::zonal_with(|setup| setup.reloadable.min_hold = secs(0));
     w.routes_lead_to("eni-a");
     w.lead(1);
     w.run(secs(2));
     w.forget();
     w.hands.apply = false;
     let commit_assignment = |w: &mut World| {
-        w.until(|w| w.log.iter().any(|(_, command)| matches!(command, Command::Assign { .. })));
-        w.log.retain(|(_, command)| matches!(command, Command::Assign { .. }));
+        w.until(|w| w.log.iter().any(|(_, command)| matches!(command, LedgerCommand::Assign { .. })));
+        w.log.retain(|(_, command)| matches!(command, LedgerCommand::Assign { .. }));
         w.apply_next();
         w.ledger.assignee_of(&route("rtb-2").resource()).cloned()
     };
@@ -551,8 +572,8 @@ fn a_reverted_assignment_causes_no_swap() {
 
 #[test]
 fn tagged_tables_get_their_zones_at_once() {
-    let mut w = World::zonal_with(|setup| setup.tunable.table_zones.clear());
-    w.event(Event::Configured(Tunable { tables: Vec::new(), ..current_tunable(&w) }));
+    let mut w = World::zonal_with(|setup| setup.reloadable.table_zones.clear());
+    w.event(Event::ConfigReloaded(ReloadableSettings { tables: Vec::new(), ..current_tunable(&w) }));
     w.hands.look = false;
     w.lead(1);
     w.run(ms(100));
@@ -564,7 +585,7 @@ fn tagged_tables_get_their_zones_at_once() {
 #[test]
 fn zones_are_read_once_and_remembered() {
     let mut w =
-        World::zonal_with(|setup| setup.tunable.table_zones = [(table("rtb-3"), Some(name("zb")))].into());
+        World::zonal_with(|setup| setup.reloadable.table_zones = [(table("rtb-3"), Some(name("zb")))].into());
     w.lead(1);
     w.run(ms(50));
     assert_eq!(w.told(|effect| *effect == Effect::ReadZones).len(), 1);
@@ -573,7 +594,10 @@ fn zones_are_read_once_and_remembered() {
     w.event(Event::ZonesRead(Ok(subnets.into())));
     w.run(secs(1));
     assert_eq!(w.targets(), "acb");
-    assert_eq!(w.engine.why_crossing(&table("rtb-1")).as_deref(), Some("its subnets are in za and zc"));
+    assert_eq!(
+        w.engine.why_traffic_crosses_zones(&table("rtb-1")).as_deref(),
+        Some("its subnets are in za and zc")
+    );
     w.follow(2, None);
     w.lead(3);
     w.run(secs(1));
@@ -595,12 +619,12 @@ fn leaving_zonal_routing_keeps_the_address_until_confirmed() {
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
     w.end_move(true);
-    w.settings.tunable.routing = Routing::Single;
-    w.event(Event::Configured(current_tunable(&w)));
+    w.settings.reloadable.routing = RoutingMode::Single;
+    w.event(Event::ConfigReloaded(current_tunable(&w)));
     let (epoch, version) = (w.claim().epoch, w.ledger.assignment.version);
     w.apply(
         Term(2),
-        &Command::Assign {
+        &LedgerCommand::Assign {
             epoch,
             version,
             at: w.wall(),
@@ -611,11 +635,11 @@ fn leaving_zonal_routing_keeps_the_address_until_confirmed() {
     );
     w.run(secs(30));
     let now = w.now;
-    w.reports("b", |peer| peer.heard = now);
+    w.reports("b", |peer| peer.received_at = now);
     w.run(secs(2));
     assert_eq!(w.present, [vip()].into());
     let (version, resources) = (w.ledger.assignment.version, ["rtb-1", "rtb-3"].map(table).to_vec());
-    w.apply(Term(2), &Command::Confirm { version, resources });
+    w.apply(Term(2), &LedgerCommand::Confirm { version, resources });
     w.run(secs(2));
     assert!(w.present.is_empty());
 }
@@ -627,7 +651,7 @@ fn a_late_assignment_changes_nothing() {
     for (epoch, version) in [(epoch, version - 1), (Epoch(epoch.0 - 1), version)] {
         w.apply(
             Term(1),
-            &Command::Assign {
+            &LedgerCommand::Assign {
                 epoch,
                 version,
                 at: w.wall(),
@@ -661,7 +685,7 @@ fn a_host_searches_only_after_gaining_tables() {
         assert_eq!(directions.holders.len(), 3);
         (
             directions.is_searching(&name("a")),
-            directions.likely.iter().map(Name::to_string).collect::<String>(),
+            directions.likely_holders.iter().map(Name::to_string).collect::<String>(),
         )
     };
     assert_eq!(state(&w), (false, "b".into()), "a has got no table, so only its spare is likely");
@@ -673,14 +697,16 @@ fn a_host_searches_only_after_gaining_tables() {
         });
     };
     for who in ["b", "c"] {
-        w.apply(Term(1), &Command::Drain { member: name(who) });
+        w.apply(Term(1), &LedgerCommand::Drain { member: name(who) });
     }
     w.run(secs(2));
     w.reports("b", |peer| peer.relay = Some(RelayReport { is_idle: true, ..RelayReport::default() }));
     assert_eq!((w.targets(), state(&w)), ("aaa".into(), (true, "bc".into())));
     reports_idle(&mut w, true);
     assert!(!state(&w).0);
-    w.relay_finds(|view| view.probed.get_mut(&name("c")).unwrap().state.as_mut().unwrap().has_traffic = true);
+    w.relay_finds(|view| {
+        view.tunnel_probes.get_mut(&name("c")).unwrap().state.as_mut().unwrap().has_traffic = true
+    });
     assert!(state(&w).0, "packets still follow the old route");
     reports_idle(&mut w, false);
     w.run_by(secs(121), ms(100));
@@ -693,11 +719,11 @@ fn a_host_searches_only_after_gaining_tables() {
 fn a_predecessor_reports_whether_it_is_idle() {
     let mut w = with_relay();
     let is_idle = |w: &World| w.engine.relay_report(w.now).unwrap().is_idle;
-    assert_eq!((w.relay_plan().sockets, is_idle(&w)), (Sockets::Count, false));
+    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (SocketAction::Count, false));
     w.relay_finds(|view| view.connections = view.connections.map(|(at, _)| (at, 0)));
     assert!(is_idle(&w));
     w.run_by(secs(121), ms(100));
-    assert_eq!((w.relay_plan().sockets, is_idle(&w)), (Sockets::Ignore, false));
+    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (SocketAction::Ignore, false));
 }
 
 #[test]
@@ -718,7 +744,7 @@ fn a_follower_behind_a_cut_keeps_its_table() {
     w.run_with(&[C], ms(150));
     assert!(w.engine.contacts()[&name("b")].is_missed, "the others are asked before the verdict is due");
     for (serves, targets) in [(true, "abc"), (false, "acc")] {
-        let contact = Contact { serves: Some(serves), ..Contact::default() };
+        let contact = PeerContact { serves: Some(serves), ..PeerContact::default() };
         w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.run_with(&[C], secs(1));
         assert_eq!(w.targets(), targets);
@@ -734,7 +760,7 @@ fn an_unhealthy_member_gets_a_turn_to_call() {
         dead(peer);
         peer.applied = u64::MAX;
     });
-    w.reports("b", |peer| peer.reachable = false);
+    w.reports("b", |peer| peer.is_reachable = false);
     w.run_with(&[C], ms(4_900));
     assert!(w.transfers().is_empty());
     w.run_with(&[C], secs(2));
@@ -747,14 +773,14 @@ fn an_unhealthy_member_gets_a_turn_to_call() {
 fn a_denied_tables_turn_is_recorded_as_unserved() {
     let mut w = World::in_zones();
     w.deny.insert(table("rtb-2"));
-    w.reports("b", |peer| peer.reachable = false);
+    w.reports("b", |peer| peer.is_reachable = false);
     w.run_with(&[C], secs(1));
     w.reports("c", |peer| {
         dead(peer);
         peer.applied = u64::MAX;
     });
     w.run_with(&[C], secs(6));
-    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), SwitchoverCause::Unserved));
     let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
     assert!(reason.contains("rtb-2 (UnauthorizedOperation)"), "{reason}");
 }
@@ -763,11 +789,11 @@ fn a_denied_tables_turn_is_recorded_as_unserved() {
 fn a_stuck_local_tables_turn_is_recorded_as_unserved() {
     let mut w = World::in_zones();
     w.hands.swap = false;
-    w.reports("b", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
-    w.reports("c", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
+    w.reports("b", |peer| (peer.applied, peer.ec2_problem) = (u64::MAX, Some("no way".into())));
+    w.reports("c", |peer| (peer.applied, peer.ec2_problem) = (u64::MAX, Some("no way".into())));
     w.event(Event::Health(Health::Absent("no socket".into()).into()));
     w.until(|w| !w.transfers().is_empty());
-    assert_eq!(w.cause(), Cause::Unserved);
+    assert_eq!(w.cause(), SwitchoverCause::Unserved);
 }
 
 /// Returns this member just elected for a turn, after c has failed to change the routes. b is lost, and this member's
@@ -775,18 +801,25 @@ fn a_stuck_local_tables_turn_is_recorded_as_unserved() {
 fn with_a_turn_to_call() -> World {
     let mut w = World::in_zones();
     w.hands.swap = false;
-    w.reports("b", |peer| peer.reachable = false);
+    w.reports("b", |peer| peer.is_reachable = false);
     w.run_with(&[C], secs(1));
     w.air.clear();
     w.follow(2, Some(C));
     w.claimed_by("c", 2, &[]);
     w.unhealthy();
     w.reports("c", |peer| peer.applied = u64::MAX);
-    let (cause, at) = (Cause::Unserved, w.wall());
-    let reason = cause.words(&name("c"), "refused");
+    let (cause, at) = (SwitchoverCause::Unserved, w.wall());
+    let reason = cause.sentence(&name("c"), "refused");
     w.apply(
         Term(2),
-        &Command::Handover { from: name("c"), to: name("a"), term: Term(2), reason, cause: Some(cause), at },
+        &LedgerCommand::Handover {
+            from: name("c"),
+            to: name("a"),
+            term: Term(2),
+            reason,
+            cause: Some(cause),
+            at,
+        },
     );
     w.lead(3);
     w
@@ -806,17 +839,24 @@ fn an_unhealthy_owner_swaps_before_it_leaves() {
 fn a_turn_that_moves_no_clients_is_free() {
     let mut w = World::in_zones();
     w.hands.swap = false;
-    w.reports("b", |peer| peer.reachable = false);
+    w.reports("b", |peer| peer.is_reachable = false);
     w.run_with(&[C], ms(6_200));
     assert_eq!(w.transfers(), [C]);
     w.air.clear();
     w.follow(2, Some(C));
     w.claimed_by("c", 2, &[]);
-    let (cause, at) = (Cause::Unserved, w.wall());
-    let reason = cause.words(&name("c"), "refused");
+    let (cause, at) = (SwitchoverCause::Unserved, w.wall());
+    let reason = cause.sentence(&name("c"), "refused");
     w.apply(
         Term(2),
-        &Command::Handover { from: name("c"), to: name("a"), term: Term(2), reason, cause: Some(cause), at },
+        &LedgerCommand::Handover {
+            from: name("c"),
+            to: name("a"),
+            term: Term(2),
+            reason,
+            cause: Some(cause),
+            at,
+        },
     );
     w.forget();
     w.lead(3);
@@ -828,14 +868,14 @@ fn a_turn_that_moves_no_clients_is_free() {
 #[test]
 fn a_notice_moves_tables_despite_a_pause() {
     let mut w = World::in_zones();
-    w.reports("b", |peer| peer.notice = Some(notice(NoticeKind::RebalanceRecommendation)));
+    w.reports("b", |peer| peer.notice = Some(notice(HostNoticeKind::RebalanceRecommendation)));
     w.run(secs(1));
     assert_eq!(w.targets(), "abc");
-    w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
-    w.reports("c", |peer| peer.notice = Some(notice(NoticeKind::SpotInterruption)));
+    w.apply(w.view.term, &LedgerCommand::Pause { at: WallMs(0) });
+    w.reports("c", |peer| peer.notice = Some(notice(HostNoticeKind::SpotInterruption)));
     w.run(secs(1));
     assert_eq!(w.targets(), "aba");
-    w.apply(w.view.term, &Command::Resume);
+    w.apply(w.view.term, &LedgerCommand::Resume);
     w.run(secs(15));
     assert_eq!(w.targets(), "aba");
     w.reports("c", |_| {});
@@ -848,7 +888,7 @@ fn a_notice_accepts_a_target_of_unknown_health() {
     let mut w = World::in_zones();
     w.event(Event::Health(Health::Unknown("no answer".into()).into()));
     w.reports("b", dead);
-    w.reports("c", |peer| peer.notice = Some(notice(NoticeKind::Termination)));
+    w.reports("c", |peer| peer.notice = Some(notice(HostNoticeKind::Termination)));
     w.run(secs(1));
     assert_eq!(w.targets(), "aaa");
 }
@@ -862,9 +902,12 @@ fn an_overdue_return_shows_no_countdown() {
     w.follow(2, Some(C));
     w.reports("b", |_| {});
     w.run(secs(1));
-    assert_eq!(w.engine.why_crossing(&table("rtb-2")).unwrap(), "it returns to b in 9 s");
+    assert_eq!(w.engine.why_traffic_crosses_zones(&table("rtb-2")).unwrap(), "it returns to b in 9 s");
     w.run(secs(10));
-    assert_eq!(w.engine.why_crossing(&table("rtb-2")).unwrap(), "b serves, but has not been given the table");
+    assert_eq!(
+        w.engine.why_traffic_crosses_zones(&table("rtb-2")).unwrap(),
+        "b serves, but has not been given the table"
+    );
 }
 
 /// b has a distant notice, and a port that no member reaches anywhere.
@@ -876,7 +919,7 @@ fn mere_warnings_delay_no_return() {
     assert!(!w.targets().contains('b'));
     w.reports("b", |peer| {
         (peer.port_finding, peer.notice) =
-            (Some(PortFinding::Unconfirmed), Some(notice(NoticeKind::ScheduledEvent)));
+            (Some(PortFinding::Unconfirmed), Some(notice(HostNoticeKind::ScheduledEvent)));
     });
     w.run(secs(15));
     assert_eq!(w.targets(), "abc");
@@ -891,7 +934,10 @@ fn a_missed_assignment_does_not_release_the_address() {
     w.end_move(true);
     w.run(secs(1));
     w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
-    w.event(Event::Configured(Tunable { routing: Routing::Single, ..current_tunable(&w) }));
+    w.event(Event::ConfigReloaded(ReloadableSettings {
+        routing: RoutingMode::Single,
+        ..current_tunable(&w)
+    }));
     w.run(secs(3));
     assert!(!w.present.is_empty());
 }
@@ -915,7 +961,7 @@ fn a_silent_member_without_routes_holds_longer() {
     {
         let mut w = with_relay();
         if is_drained {
-            w.apply(Term(1), &Command::Drain { member: name("b") });
+            w.apply(Term(1), &LedgerCommand::Drain { member: name("b") });
         }
         w.run(secs(5));
         w.run_with(&[C], ms(silence));
@@ -933,10 +979,14 @@ fn an_unreported_member_is_awaited_unless_its_ports_are_closed() {
         let mut w = World::restarted_without(&["b"], zonal);
         (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
         // Any entry gives the engine the ledger.
-        w.apply(Term(1), &Command::Resume);
+        w.apply(Term(1), &LedgerCommand::Resume);
         let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
-        let of_b = Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() };
-        w.event(Event::Probed(ProbeView { ports: [(name("b"), of_b)].into(), ..ProbeView::default() }));
+        let of_b =
+            ProbedPorts { open: only_if(is_open), closed: only_if(!is_open), ..ProbedPorts::default() };
+        w.event(Event::PortsProbed(PortProbeView {
+            ports: [(name("b"), of_b)].into(),
+            ..PortProbeView::default()
+        }));
         w.run(secs(1));
         w.reports("c", |_| {});
         w.lead(2);

@@ -3,27 +3,27 @@
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;
-use vipd_model::route::{CloudError, Outcome};
+use vipd_model::route::{CloudError, SwapOutcome};
 use vipd_model::*;
 
-fn open() -> Ports {
-    Ports { open: [443].into_iter().collect(), ..Ports::default() }
+fn open() -> ProbedPorts {
+    ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() }
 }
 
-fn closed() -> Ports {
-    Ports { closed: [443].into_iter().collect(), ..Ports::default() }
+fn closed() -> ProbedPorts {
+    ProbedPorts { closed: [443].into_iter().collect(), ..ProbedPorts::default() }
 }
 
 /// Delivers the owner's own probes: the result for b is `ports`, and c's port is open.
-fn probe_b(w: &mut World, ports: Ports) {
+fn probe_b(w: &mut World, ports: ProbedPorts) {
     let ports = [(name("b"), ports), (name("c"), open())].into();
-    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+    w.event(Event::PortsProbed(PortProbeView { ports, ..PortProbeView::default() }));
 }
 
 /// The report of a member whose HAProxy is dead, and whose probes of b succeed.
-fn only_observes_b(peer: &mut Peer) {
+fn only_observes_b(peer: &mut PeerReport) {
     dead(peer);
-    peer.contacts = [(name("b"), Contact { ports: open(), ..Contact::default() })].into();
+    peer.contacts = [(name("b"), PeerContact { ports: open(), ..PeerContact::default() })].into();
 }
 
 /// Returns an owner that cannot reach b's port, although c can. c's HAProxy is dead, and b's vipd is silent.
@@ -51,21 +51,21 @@ fn a_closed_port_moves_a_table_across_a_cut() {
 fn a_drain_moves_a_table_across_a_cut() {
     let mut w = with_b_silent_behind_a_cut();
     w.hands.acknowledge = false;
-    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
     w.run_with(&[C], secs(1));
     assert_eq!(w.targets(), "aaa");
 }
 
 #[test]
 fn a_known_failure_moves_a_table_across_a_cut() {
-    let failures: [fn(&mut Peer); 3] =
+    let failures: [fn(&mut PeerReport); 3] =
         [dead, |peer| peer.is_host_stopping = true, |peer| peer.ineligible = Some("no interface".into())];
     for failure in failures {
         let mut w = with_b_silent_behind_a_cut();
         w.hands.acknowledge = false;
         w.reports("b", |peer| {
             failure(peer);
-            peer.reachable = false;
+            peer.is_reachable = false;
         });
         w.run_with(&[C], ms(20));
         assert_eq!(w.targets(), "aaa");
@@ -92,7 +92,7 @@ fn a_cut_needs_failed_probes_too() {
     for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
         let mut w = World::in_zones();
         probe_b(&mut w, service_ports);
-        let heard = Contact { serves: Some(false), ports: open(), ..Contact::default() };
+        let heard = PeerContact { serves: Some(false), ports: open(), ..PeerContact::default() };
         w.reports("c", |peer| {
             dead(peer);
             peer.contacts = [(name("b"), heard)].into();
@@ -107,14 +107,14 @@ fn a_refused_target_moves_a_table_across_a_cut() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     probe_b(&mut w, closed());
-    let heard = Contact { serves: Some(false), has_failed: true, ..Contact::default() };
+    let heard = PeerContact { serves: Some(false), has_failed: true, ..PeerContact::default() };
     w.reports("c", |peer| peer.contacts = [(name("b"), heard)].into());
     let refusal =
         CloudError::Other { action: "ReplaceRoute", code: "IncorrectState".into(), message: String::new() };
     for _ in 0..2 {
         w.run_with(&[C], ms(1_500));
         assert_eq!(w.air[0].0.eni, eni("eni-c"));
-        w.finish(&Outcome::Refused(refusal.clone()));
+        w.finish(&SwapOutcome::Refused(refusal.clone()));
     }
     w.hands.swap = true;
     w.run_with(&[C], secs(1));
@@ -126,13 +126,13 @@ fn a_refused_target_moves_a_table_across_a_cut() {
 fn no_cut_separates_a_member_from_its_zone() {
     let mut w = World::zonal_with(|setup| {
         setup.members[0].zone = Some("zb".into());
-        setup.tunable.table_zones.insert(table("rtb-1"), Some(name("zb")));
+        setup.reloadable.table_zones.insert(table("rtb-1"), Some(name("zb")));
     });
     w.lead(1);
     w.settle();
     assert_eq!(w.targets(), "abc");
     probe_b(&mut w, closed());
-    let contact = Contact { ports: open(), ..Contact::default() };
+    let contact = PeerContact { ports: open(), ..PeerContact::default() };
     w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
     w.run_with(&[C], ms(300));
     assert_eq!(w.targets(), "aac");

@@ -12,7 +12,10 @@ const MAXCONN: usize = 8;
 /// How long a verdict must stay unchanged. This is three times the 2 x 500 ms after which timeouts would change it.
 const STABLE_PERIOD: Duration = Duration::from_secs(3);
 
-async fn wait_for_checkup(checkups: &mut watch::Receiver<Checkup>, is: impl Fn(&Checkup) -> bool) -> Checkup {
+async fn wait_for_checkup(
+    checkups: &mut watch::Receiver<HealthSummary>,
+    is: impl Fn(&HealthSummary) -> bool,
+) -> HealthSummary {
     let seen = timeout(BOUND, checkups.wait_for(is)).await.map(|seen| seen.unwrap().clone());
     assert!(seen.is_ok(), "{:?}", *checkups.borrow());
     seen.unwrap()
@@ -109,7 +112,8 @@ async fn counting_proxies_waits_for_server_checks() {
     );
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
     wait_for_checkup(&mut checkups, |c| c.health == Health::Healthy).await;
-    let is_known = |c: &Checkup| c.proxies_down.as_ref().is_some_and(|down| !down.backends.are_some_unknown);
+    let is_known =
+        |c: &HealthSummary| c.proxies_down.as_ref().is_some_and(|down| !down.backends.are_some_unknown);
     assert!(timeout(Duration::from_millis(1_500), checkups.wait_for(is_known)).await.is_err());
     drop(server);
     let down = wait_for_checkup(&mut checkups, is_known).await.proxies_down.unwrap();
@@ -165,7 +169,7 @@ async fn a_reload_keeps_the_proxy_count() {
     let mut haproxy =
         Haproxy::start_with(&["-W"], &format!("backend app\n  server one {address} disabled\n"));
     let mut checkups = vipd_health::spawn(&config(Some(&haproxy.socket()), None));
-    let count = |c: &Checkup| c.proxies_down.as_ref().map(|down| down.count);
+    let count = |c: &HealthSummary| c.proxies_down.as_ref().map(|down| down.count);
     wait_for_checkup(&mut checkups, |c| count(c) == Some(1)).await;
 
     // The new server check never completes: the kernel accepts its connection, but nothing responds.

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vipd_config::{Config, HealthConfig, InForce};
-use vipd_model::{Checkup, Health};
+use vipd_config::{ActiveConfig, Config, HealthConfig};
+use vipd_model::{Health, HealthSummary};
 
 mod busy;
 
@@ -29,12 +29,12 @@ fn spawn(config: &HealthConfig) -> Shown {
     verdicts(vipd_health::spawn(config))
 }
 
-fn follow(config: watch::Receiver<InForce>) -> Shown {
+fn follow(config: watch::Receiver<ActiveConfig>) -> Shown {
     verdicts(vipd_health::follow(config, watch::Sender::default(), || None))
 }
 
 /// Passes on the verdicts alone. The checks end with the last receiver, as they do without this.
-fn verdicts(mut checkups: watch::Receiver<Checkup>) -> Shown {
+fn verdicts(mut checkups: watch::Receiver<HealthSummary>) -> Shown {
     let (tx, rx) = watch::channel(checkups.borrow_and_update().health.clone());
     tokio::spawn(async move {
         loop {
@@ -632,8 +632,8 @@ fn defaults() -> Config {
 }
 
 /// A configuration with these checks.
-fn in_force(health: HealthConfig) -> InForce {
-    InForce::new(Arc::new(Config { health, ..defaults() }))
+fn in_force(health: HealthConfig) -> ActiveConfig {
+    ActiveConfig::new(Arc::new(Config { health, ..defaults() }))
 }
 
 /// Every verdict that is shown, as it comes.

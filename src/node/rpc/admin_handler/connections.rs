@@ -2,21 +2,21 @@
 
 use std::net::SocketAddr;
 
-use super::{AdminHandler, Failure, Query};
+use super::{AdminFailure, AdminHandler, DriverQuery};
 use vipd_api::proto::{Connection, ConnectionHolder};
-use vipd_api::words::FailureKind;
+use vipd_api::words::AdminFailureKind;
 use vipd_model::truncate;
-use vipd_raft::{Answer, Verb};
+use vipd_raft::{DelegatedCommand, DelegatedResponse};
 
 impl AdminHandler {
     /// Asks every member.
-    pub async fn find_connection(&self, connection: Connection) -> Result<ConnectionHolder, Failure> {
+    pub async fn find_connection(&self, connection: Connection) -> Result<ConnectionHolder, AdminFailure> {
         let own = self.find_own_connection(&connection).await?;
         let consensus = self.consensus.borrow().clone();
         let (None, Some(consensus)) = (&own.member, consensus) else { return Ok(own) };
-        let answers = self.ask_others(&consensus, Verb::FindConnection(connection)).await;
+        let answers = self.ask_others(&consensus, DelegatedCommand::FindConnection(connection)).await;
         let member = answers.into_iter().find_map(|answer| match answer {
-            Answer::ConnectionHolder(holder) => holder.member,
+            DelegatedResponse::ConnectionHolder(holder) => holder.member,
             _ => None,
         });
         Ok(ConnectionHolder { member })
@@ -25,12 +25,12 @@ impl AdminHandler {
     pub(super) async fn find_own_connection(
         &self,
         connection: &Connection,
-    ) -> Result<ConnectionHolder, Failure> {
-        let (client, service) = (address(&connection.client)?, address(&connection.service)?);
-        let me = self.ask(Query::Status).await?.seen_by;
+    ) -> Result<ConnectionHolder, AdminFailure> {
+        let (client, service) = (parse_address(&connection.client)?, parse_address(&connection.service)?);
+        let me = self.query_driver(DriverQuery::Status).await?.seen_by;
         let is_here = vipd_net::ports::is_connected(client, service).await.map_err(|error| {
-            Failure::new(
-                FailureKind::Failed,
+            AdminFailure::new(
+                AdminFailureKind::Failed,
                 format!("{me} cannot list its sockets: {error}"),
                 "vipctl doctor says more",
             )
@@ -39,9 +39,9 @@ impl AdminHandler {
     }
 }
 
-fn address(text: &str) -> Result<SocketAddr, Failure> {
+fn parse_address(text: &str) -> Result<SocketAddr, AdminFailure> {
     text.parse().map_err(|_| {
         let cause = format!("\"{}\" is not the end of a TCP connection", truncate(text));
-        Failure::new(FailureKind::Usage, cause, "write it as IP:PORT")
+        AdminFailure::new(AdminFailureKind::Usage, cause, "write it as IP:PORT")
     })
 }

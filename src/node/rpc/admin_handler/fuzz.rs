@@ -2,8 +2,10 @@
 
 use prost::Message as _;
 
-use super::{Failure, LONGEST_WAIT, member, member_change, ordered, wait};
-use crate::timeline::Timeline;
+use super::{
+    AdminFailure, REQUEST_WAIT_MAX, parse_member_change, parse_member_name, parse_order, request_wait,
+};
+use crate::timeline::EventTimeline;
 use vipd_api::proto;
 use vipd_raft as raft;
 
@@ -11,34 +13,38 @@ use vipd_raft as raft;
 pub fn operator(data: &[u8]) {
     let Some((which, bytes)) = data.split_first() else { return };
     match which % 6 {
-        0 => drop(proto::StatusRequest::decode(bytes).map(|r| verb(&raft::Verb::Status(r)))),
-        1 => drop(proto::TransferLeaderRequest::decode(bytes).map(|r| verb(&raft::Verb::Transfer(r)))),
-        2 => drop(proto::OrderRequest::decode(bytes).map(|r| verb(&raft::Verb::Order(r)))),
-        5 => drop(proto::MembersRequest::decode(bytes).map(|r| verb(&raft::Verb::Members(r)))),
+        0 => drop(proto::StatusRequest::decode(bytes).map(|r| verb(&raft::DelegatedCommand::Status(r)))),
+        1 => drop(
+            proto::TransferLeaderRequest::decode(bytes).map(|r| verb(&raft::DelegatedCommand::Transfer(r))),
+        ),
+        2 => drop(proto::OrderRequest::decode(bytes).map(|r| verb(&raft::DelegatedCommand::Order(r)))),
+        5 => drop(proto::MembersRequest::decode(bytes).map(|r| verb(&raft::DelegatedCommand::Members(r)))),
         3 => drop(proto::HistoryRequest::decode(bytes).map(|r| usize::try_from(r.limit))),
         // Convert a failure that another member has returned for the operator.
-        _ => drop(proto::Failure::decode(bytes).map(|f| tonic::Status::from(Failure(f)))),
+        _ => drop(proto::Failure::decode(bytes).map(|f| tonic::Status::from(AdminFailure(f)))),
     }
 }
 
 /// Converts a request as the handler does.
-pub fn verb(verb: &raft::Verb) {
+pub fn verb(verb: &raft::DelegatedCommand) {
     match verb {
-        raft::Verb::Status(_)
-        | raft::Verb::Examine(_)
-        | raft::Verb::FindConnection(_)
-        | raft::Verb::RevocationList(_) => {}
-        raft::Verb::Timeline(theirs) => {
-            let Ok(timeline) = member("az-a").map(Timeline::new) else { return };
+        raft::DelegatedCommand::Status(_)
+        | raft::DelegatedCommand::Examine(_)
+        | raft::DelegatedCommand::FindConnection(_)
+        | raft::DelegatedCommand::RevocationList(_) => {}
+        raft::DelegatedCommand::Timeline(theirs) => {
+            let Ok(timeline) = parse_member_name("az-a").map(EventTimeline::new) else { return };
             timeline.merge(theirs.clone());
             timeline.add_to_history(vipd_model::WallMs(0), usize::MAX, &mut proto::History::default());
         }
-        raft::Verb::Transfer(request) => {
-            drop(request.to.as_deref().map(member).transpose());
-            assert!(wait(request.wait_ms) <= LONGEST_WAIT);
+        raft::DelegatedCommand::Transfer(request) => {
+            drop(request.to.as_deref().map(parse_member_name).transpose());
+            assert!(request_wait(request.wait_ms) <= REQUEST_WAIT_MAX);
         }
-        raft::Verb::Members(request) => drop(member_change(request).map_err(tonic::Status::from)),
-        raft::Verb::Order(request) => drop(ordered(request).map_err(tonic::Status::from)),
+        raft::DelegatedCommand::Members(request) => {
+            drop(parse_member_change(request).map_err(tonic::Status::from))
+        }
+        raft::DelegatedCommand::Order(request) => drop(parse_order(request).map_err(tonic::Status::from)),
     }
 }
 

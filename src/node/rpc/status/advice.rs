@@ -1,157 +1,162 @@
 //! Asks the engine which command of `vipctl` would help, and puts the answer into words. `status` judges no command itself.
 
-use super::View;
-use super::clients::{JudgedRoute, Target};
-use super::harm::{self, Recurs};
-use super::members::Seen;
+use super::StatusInputs;
+use super::clients::{JudgedRoute, JudgedRouteTarget};
+use super::harm::{self, ImpactRecurrence};
+use super::members::ObservedMember;
 use vipd_api::advice::TRIAL;
 use vipd_api::proto::Problem;
 use vipd_api::routes::key;
-use vipd_engine::decide::{Advice, Force, Hold, Step, WayOut};
+use vipd_engine::decide::{AdvisedCommand, CommandAdvice, ForceRequirement, MoveAdvice, MoveBlocker};
 use vipd_model::{Health, Name};
 
 pub(super) const NO_ALTERNATIVE: &str = "no other member can serve, so a move would not help";
 
 /// The members to which the clients of a route could go.
 #[derive(Debug, Default)]
-pub(super) struct Refuges {
+pub(super) struct AlternativeMembers {
     /// These would serve the clients in full.
-    pub sure: Vec<Name>,
+    pub certain: Vec<Name>,
     /// vipd has no proof either way for these.
     pub possible: Vec<Name>,
 }
 
-impl Refuges {
-    pub(super) fn are_none(&self) -> bool {
-        self.sure.is_empty() && self.possible.is_empty()
+impl AlternativeMembers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.certain.is_empty() && self.possible.is_empty()
     }
 }
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// `problems` are those of the members.
-    pub(super) fn refuges(
+    pub(super) fn alternative_members(
         &self,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         problems: &[Problem],
         judged: &JudgedRoute<'_>,
-    ) -> Refuges {
-        let (could_serve, mut refuges) = (self.engine.refuges(), Refuges::default());
+    ) -> AlternativeMembers {
+        let (could_serve, mut refuges) = (self.engine.alternative_members(), AlternativeMembers::default());
         let assignee = match &judged.target {
-            Target::Member(assignee, _) | Target::Presumed(assignee, _) | Target::Harmed(assignee, _) => {
-                Some(*assignee)
-            }
+            JudgedRouteTarget::Member(assignee, _)
+            | JudgedRouteTarget::PresumedMember(assignee, _)
+            | JudgedRouteTarget::ImpairedMember(assignee, _) => Some(*assignee),
             _ => None,
         };
         // Backends that are all down do not rule a member out if the clients do without them already.
-        let needs_no_backend = assignee.is_some_and(lives_without_backends);
+        let needs_no_backend = assignee.is_some_and(serves_without_backends);
         for member in
             members.iter().filter(|member| assignee.is_none_or(|assignee| assignee.name != member.name))
         {
-            let name = member.agreed.name.clone();
+            let name = member.description.name.clone();
             let recurs = match &judged.target {
-                _ if harm::worst(problems, member, judged.vip).is_some() => Recurs::Yes,
-                Target::Harmed(assignee, harm) => harm.recurs(assignee, member),
-                _ => Recurs::No,
+                _ if harm::worst_impact(problems, member, judged.vip).is_some() => ImpactRecurrence::Yes,
+                JudgedRouteTarget::ImpairedMember(assignee, harm) => harm.recurrence(assignee, member),
+                _ => ImpactRecurrence::No,
             };
             match (recurs, could_serve.contains(&name)) {
-                (Recurs::No, true) => refuges.sure.push(name),
-                (Recurs::Perhaps, true) => refuges.possible.push(name),
-                (Recurs::No | Recurs::Perhaps, false) if is_unjudged(member, needs_no_backend) => {
+                (ImpactRecurrence::No, true) => refuges.certain.push(name),
+                (ImpactRecurrence::Perhaps, true) => refuges.possible.push(name),
+                (ImpactRecurrence::No | ImpactRecurrence::Perhaps, false)
+                    if may_serve_unconfirmed(member, needs_no_backend) =>
+                {
                     refuges.possible.push(name)
                 }
                 _ => {}
             }
         }
-        refuges.sure.sort();
+        refuges.certain.sort();
         refuges.possible.sort();
         refuges
     }
 
     /// `None` if only another member can tell.
-    pub(super) fn way_out(
+    pub(super) fn outage_remedy(
         &self,
         judged: &JudgedRoute<'_>,
-        assignee: &Seen<'_>,
+        assignee: &ObservedMember<'_>,
         refuges: &[Name],
-    ) -> Option<WayOut> {
-        self.engine.way_out(self.now, &key(judged.vip, judged.route)?.resource(), &assignee.name, refuges)
+    ) -> Option<MoveAdvice> {
+        self.engine.move_advice(self.now, &key(judged.vip, judged.route)?.resource(), &assignee.name, refuges)
     }
 
     /// The command that returns the VIP to the former owner `to`, which then keeps its open connections. `None` if that would
     /// overrule a drain or a pause, serve the clients worse, or reset the connections of an Elastic IP.
-    pub(super) fn way_back(&self, to: &Name) -> Option<String> {
+    pub(super) fn move_back_command(&self, to: &Name) -> Option<String> {
         let assignment = &self.engine.ledger().assignment;
         if !self.engine.is_owner() || assignment.may_have_elastic_ip(&self.config.member) {
             return None;
         }
         let advice = self.engine.transfer_advice(self.now, to)?;
-        (advice.force == Force::NotNeeded && advice.steps == [Step::TransferTo(to.clone())])
-            .then(|| command(&advice, ""))
+        (advice.force == ForceRequirement::NotNeeded
+            && advice.commands == [AdvisedCommand::TransferTo(to.clone())])
+        .then(|| command_line(&advice, ""))
     }
 
     /// The command that makes a waiting move to `to` now. Empty if the owner would refuse every command.
-    pub(super) fn end_of_wait(&self, to: &Name) -> String {
+    pub(super) fn move_now_command(&self, to: &Name) -> String {
         let advice = self.engine.transfer_advice(self.now, to);
-        advice.map_or_default(|advice| command(&advice, " moves it now"))
+        advice.map_or_default(|advice| command_line(&advice, " moves it now"))
     }
 }
 
 /// Returns true for a member that may serve clients, although its checks or its backends do not show that.
-fn is_unjudged(member: &Seen<'_>, needs_no_backend: bool) -> bool {
-    let may_own =
-        member.is_reachable && member.is_voter && !member.agreed.witness && member.peer.ineligible.is_none();
+fn may_serve_unconfirmed(member: &ObservedMember<'_>, needs_no_backend: bool) -> bool {
+    let may_own = member.is_reachable
+        && member.is_voter
+        && !member.description.witness
+        && member.peer.ineligible.is_none();
     may_own
         && match member.health {
             Health::Unknown(_) => true,
-            Health::Healthy | Health::NotChecked => needs_no_backend && lives_without_backends(member),
+            Health::Healthy | Health::NotChecked => needs_no_backend && serves_without_backends(member),
             Health::Unhealthy(_) | Health::Absent(_) => false,
         }
 }
 
-fn lives_without_backends(member: &Seen<'_>) -> bool {
+fn serves_without_backends(member: &ObservedMember<'_>) -> bool {
     member.peer.are_all_proxies_down && !member.requests.serves_nobody
 }
 
 /// The command line, followed by `effect` and by what `--force` overrides.
-pub(super) fn command(Advice { steps, force }: &Advice, effect: &str) -> String {
-    let option = if *force == Force::NotNeeded { "" } else { " --force" };
-    let line = |step: &Step| match step {
-        Step::Undrain(name) => format!("vipctl undrain {name}"),
-        Step::Drain(name) => format!("vipctl drain {name}{option}"),
-        Step::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
+pub(super) fn command_line(CommandAdvice { commands: steps, force }: &CommandAdvice, effect: &str) -> String {
+    let option = if *force == ForceRequirement::NotNeeded { "" } else { " --force" };
+    let line = |step: &AdvisedCommand| match step {
+        AdvisedCommand::Undrain(name) => format!("vipctl undrain {name}"),
+        AdvisedCommand::Drain(name) => format!("vipctl drain {name}{option}"),
+        AdvisedCommand::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
     };
     let line = Vec::from_iter(steps.iter().map(line)).join(" && ");
     match force {
-        Force::NotNeeded => format!("{line}{effect}"),
-        Force::OverridesPause => format!("{line}{effect}, in spite of the pause"),
-        Force::Costs(price) => format!("{line}{effect}, at a price: {price}"),
+        ForceRequirement::NotNeeded => format!("{line}{effect}"),
+        ForceRequirement::OverridesPause => format!("{line}{effect}, in spite of the pause"),
+        ForceRequirement::AcceptsLoss(price) => format!("{line}{effect}, at a price: {price}"),
     }
 }
 
 /// Words a command that may or may not help. `moves_elastic_ip` is true if trying it has a price.
-pub(super) fn trial(advice: &Advice, moves_elastic_ip: bool) -> [String; 2] {
+pub(super) fn trial_advice(advice: &CommandAdvice, moves_elastic_ip: bool) -> [String; 2] {
     let price = if moves_elastic_ip { ", which resets the connections of an Elastic IP" } else { "" };
-    let undo = |step: &Step| match step {
-        Step::Drain(name) => Some(format!("vipctl undrain {name}")),
-        Step::Undrain(_) | Step::TransferTo(_) => None,
+    let undo = |step: &AdvisedCommand| match step {
+        AdvisedCommand::Drain(name) => Some(format!("vipctl undrain {name}")),
+        AdvisedCommand::Undrain(_) | AdvisedCommand::TransferTo(_) => None,
     };
-    let undo = Vec::from_iter(advice.steps.iter().filter_map(undo)).join(" && ");
+    let undo = Vec::from_iter(advice.commands.iter().filter_map(undo)).join(" && ");
     let doubt = "vipd cannot tell whether the other members fail in the same way";
     [
-        format!("{TRIAL}{}", command(advice, price)),
+        format!("{TRIAL}{}", command_line(advice, price)),
         if undo.is_empty() { doubt.to_owned() } else { format!("{doubt}; if they do: {undo}") },
     ]
 }
 
 /// Returns the step that lets the engine move the clients, if an operator's order holds them.
-pub(super) fn release_step(hold: &Hold) -> Option<String> {
+pub(super) fn release_step(hold: &MoveBlocker) -> Option<String> {
     match hold {
-        Hold::Pause { target } => {
+        MoveBlocker::Pause { target } => {
             Some(format!("{target} could serve, but the cluster is paused: vipctl resume"))
         }
-        Hold::Drain { target } => Some(undrain_step(target)),
-        Hold::DrainAndPause { target } => Some(format!("{} && vipctl resume", undrain_step(target))),
-        Hold::NoTarget => None,
+        MoveBlocker::Drain { target } => Some(undrain_step(target)),
+        MoveBlocker::DrainAndPause { target } => Some(format!("{} && vipctl resume", undrain_step(target))),
+        MoveBlocker::NoTarget => None,
     }
 }
 

@@ -1,13 +1,17 @@
 //! Reports certificates that expire soon, or whose expiry has ended the majority.
 
-use super::members::Seen;
-use vipd_api::problem::{Kind, Names};
+use super::members::ObservedMember;
+use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto::Problem;
 use vipd_runtime::clock;
-use vipd_transport::tls::Lifetime;
+use vipd_transport::tls::CertificateLifetime;
 
 /// Warns of a certificate that expires soon, relative to its lifetime. `ca` is the lifetime of the local member's CA.
-pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init: bool) -> Option<Problem> {
+pub(super) fn expiry_warning(
+    member: &ObservedMember<'_>,
+    ca: Option<CertificateLifetime>,
+    is_set_up_by_init: bool,
+) -> Option<Problem> {
     let lifetime = member.certificate()?;
     let now = clock::wall();
     lifetime.warning(now)?;
@@ -17,15 +21,15 @@ pub(super) fn expiry(member: &Seen<'_>, ca: Option<Lifetime>, is_set_up_by_init:
     } else if is_set_up_by_init {
         format!("run vipctl init --renew {}, and then apply.sh", member.name)
     } else {
-        Lifetime::how_to_renew(&member.name)
+        CertificateLifetime::how_to_renew(&member.name)
     };
-    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(remedy))
+    Some(Problem::new(ProblemKind::CertificateExpires, summary).with_remedy(remedy))
 }
 
 /// Blames the lack of a majority, which `result` describes, on the certificates of `who`.
-pub(super) fn expired_certificates(result: &str, who: &Names) -> Problem {
+pub(super) fn expired_certificates(result: &str, who: &NameList) -> Problem {
     let (noun, verb) = (who.pick("certificate", "certificates"), who.pick("has", "have"));
-    Problem::new(Kind::NoQuorum, format!("{result}; the {noun} of {who} {verb} expired"))
+    Problem::new(ProblemKind::NoQuorum, format!("{result}; the {noun} of {who} {verb} expired"))
         .with_remedy("replace the certificates (RUNBOOK.md, \"All certificates have expired\")")
         .with_remark("do not restart vipd, because it does not start with an expired certificate")
 }

@@ -2,22 +2,22 @@
 //!
 //! The judgement uses only the routes and the members' reports, so every member can make it, with or without a quorum.
 
-use super::harm::Harm;
-use super::members::Seen;
+use super::harm::ClientImpact;
+use super::members::ObservedMember;
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::Reception;
+use vipd_engine::decide::ClientReception;
 use vipd_model::Name;
 
 /// Where a route leads.
 #[derive(Debug)]
-pub(super) enum Target<'a> {
+pub(super) enum JudgedRouteTarget<'a> {
     /// The member that receives the packets, and what it does for their clients.
-    Member(&'a Seen<'a>, Reception),
+    Member(&'a ObservedMember<'a>, ClientReception),
     /// The route probably leads to this member, which does not serve. No read or report confirms that.
-    Presumed(&'a Seen<'a>, Reception),
+    PresumedMember(&'a ObservedMember<'a>, ClientReception),
     /// The member that receives the packets passes its health checks, but has a problem that harms their clients.
-    Harmed(&'a Seen<'a>, Box<Harm>),
+    ImpairedMember(&'a ObservedMember<'a>, Box<ClientImpact>),
     /// The route is missing, or its target is gone.
     Nothing,
     /// The owner has read that the route points to something that is no member.
@@ -31,7 +31,7 @@ pub(super) enum Target<'a> {
 pub(super) struct JudgedRoute<'a> {
     pub vip: &'a proto::VipRoutes,
     pub route: &'a proto::Route,
-    pub target: Target<'a>,
+    pub target: JudgedRouteTarget<'a>,
     pub verdict: Verdict,
 }
 
@@ -39,10 +39,12 @@ impl JudgedRoute<'_> {
     /// The member to which the route leads, if its clients fail there.
     pub(super) fn failing_member(&self) -> Option<Name> {
         match &self.target {
-            Target::Member(member, _) | Target::Presumed(member, _) | Target::Harmed(member, _)
+            JudgedRouteTarget::Member(member, _)
+            | JudgedRouteTarget::PresumedMember(member, _)
+            | JudgedRouteTarget::ImpairedMember(member, _)
                 if self.verdict > Verdict::Unknown =>
             {
-                Some(member.agreed.name.clone())
+                Some(member.description.name.clone())
             }
             _ => None,
         }

@@ -1,13 +1,14 @@
 //! Warns of the declared parts that a member lacks, and of other backends that are down.
 
-use super::members::Seen;
-use vipd_api::problem::{Kind, Names, per_member};
+use super::members::ObservedMember;
+use vipd_api::problem::{NameList, ProblemKind, per_member};
 use vipd_api::proto::Problem;
-use vipd_model::{Declared, Lack, Part, PartState};
+use vipd_model::{DeclaredService, PartFault, ServicePart, ServicePartState};
 
-pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
+pub(super) fn warnings(members: &[ObservedMember<'_>]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| m.may_serve());
-    let running = members.iter().filter(|m| (m.is_reachable || m.may_serve()) && !m.haproxy.is_blamed);
+    let running =
+        members.iter().filter(|m| (m.is_reachable || m.may_serve()) && !m.haproxy.has_failing_check);
     let mut all = per_member(running, unbound_ports);
     all.extend(per_member(serving(), wrong_bind));
     all.extend(per_member(serving(), proxies_down));
@@ -17,33 +18,38 @@ pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
     all
 }
 
-fn unbound_ports(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn unbound_ports(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let unbound: Vec<u16> = m.peer.declared.unbound_ports().collect();
     (!unbound.is_empty()).then(|| {
-        let ports = Names::of(&unbound);
+        let ports = NameList::of(&unbound);
         let summary = format!("nothing listens on {} {ports} on {who}", ports.pick("port", "ports"));
-        Problem::new(Kind::PortUnbound, summary)
+        Problem::new(ProblemKind::PortUnbound, summary)
             .with_remedy("add a bind line to haproxy.cfg, or take the port out of health.service_ports")
     })
 }
 
 /// Reports ports that listen, but not where the clients arrive.
-fn wrong_bind(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn wrong_bind(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let declared = &m.peer.declared;
-    let has_port = declared.iter().any(|entry| matches!(entry.part, Part::Port(_)) && entry.state.works());
-    let elsewhere =
-        declared.lacking().filter(|entry| entry.state == PartState::Lacking(Lack::BoundElsewhere));
+    let has_port =
+        declared.iter().any(|entry| matches!(entry.part, ServicePart::Port(_)) && entry.state.works());
+    let elsewhere = declared
+        .lacking()
+        .filter(|entry| entry.state == ServicePartState::Lacking(PartFault::BoundElsewhere));
     let addresses = declared.lost().filter(|entry| entry.part.is_address() && has_port);
     let lacking = elsewhere.chain(addresses).find(|entry| !is_behind_blockers(m, declared, &entry.part))?;
     let remedy = format!("bind a wildcard address in haproxy.cfg, or {}", lacking.part.how_to_retire());
-    Some(Problem::new(Kind::PortUnbound, format!("HAProxy on {who} lacks {lacking}")).with_remedy(remedy))
+    Some(
+        Problem::new(ProblemKind::PortUnbound, format!("HAProxy on {who} lacks {lacking}"))
+            .with_remedy(remedy),
+    )
 }
 
 /// Returns true if every address that needs `part` has a blocker. That problem says more, and names the `bind` line.
-fn is_behind_blockers(m: &Seen<'_>, declared: &Declared, part: &Part) -> bool {
-    let is_blocked = |address: &Part| {
+fn is_behind_blockers(m: &ObservedMember<'_>, declared: &DeclaredService, part: &ServicePart) -> bool {
+    let is_blocked = |address: &ServicePart| {
         m.wire.blockers.iter().any(|blocker| match address {
-            Part::Vip(vip) => blocker.vips.contains(&vip.to_string()),
+            ServicePart::Vip(vip) => blocker.vips.contains(&vip.to_string()),
             _ => blocker.elastic_ips,
         })
     };
@@ -53,14 +59,14 @@ fn is_behind_blockers(m: &Seen<'_>, declared: &Declared, part: &Part) -> bool {
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
-fn proxies_down(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn proxies_down(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let why = m.haproxy.why_down.as_ref()?;
     if m.requests.serves_nobody {
         return None;
     }
     let is_optional = m.peer.proxies_down > Some(0)
         && !m.peer.are_all_proxies_down
-        && m.peer.declared.lacking_for(Lack::Down).next().is_none();
+        && m.peer.declared.lacking_for(PartFault::Down).next().is_none();
     let remark = if m.requests.idle_without_servers {
         Some(
             "no server is up, and vipd cannot tell whether HAProxy answers the clients itself: some requests fail, or too \
@@ -74,38 +80,40 @@ fn proxies_down(m: &Seen<'_>, who: &Names) -> Option<Problem> {
         Some(0) => "repair the servers of that backend",
         _ => "bring that backend or frontend up again",
     };
-    let problem = Problem::new(Kind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
+    let problem =
+        Problem::new(ProblemKind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
     Some(Problem { remarks: Vec::from_iter(remark), ..problem }.because(why).with_remedy(remedy))
 }
 
-fn missing_backends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn missing_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let declared = &m.peer.declared;
-    let missing: Vec<&Part> = declared.lacking_for(Lack::Missing).collect();
+    let missing: Vec<&ServicePart> = declared.lacking_for(PartFault::Missing).collect();
     (!missing.is_empty()).then(|| {
-        Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
-            .because(&format!("haproxy.cfg has no {}", Names::of(&missing)))
+        Problem::new(ProblemKind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
+            .because(&format!("haproxy.cfg has no {}", NameList::of(&missing)))
             .with_remedy("correct the name in health.required_backends, or add the backend to haproxy.cfg")
     })
 }
 
-fn empty_backends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn empty_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let declared = &m.peer.declared;
-    let empty: Vec<&Part> = declared.lacking_for(Lack::Empty).collect();
+    let empty: Vec<&ServicePart> = declared.lacking_for(PartFault::Empty).collect();
     (!empty.is_empty()).then(|| {
-        Problem::new(Kind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
-            .because(&format!("only other members have servers in {}", Names::of(&empty)))
+        Problem::new(ProblemKind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
+            .because(&format!("only other members have servers in {}", NameList::of(&empty)))
             .with_remedy("add the servers to haproxy.cfg, or take the name out of health.required_backends")
     })
 }
 
-fn backups_only(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn backups_only(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     if m.peer.on_backups.is_empty() {
         return None;
     }
-    let names = Names::of(&m.peer.on_backups);
+    let names = NameList::of(&m.peer.on_backups);
     let subject = names.pick("backend", "backends");
     let summary = format!("{subject} {names} on {who} {} on backup servers alone", names.pick("runs", "run"));
-    let problem = Problem::new(Kind::BackupsOnly, summary).with_remedy("bring the active servers up again");
+    let problem =
+        Problem::new(ProblemKind::BackupsOnly, summary).with_remedy("bring the active servers up again");
     Some(problem.with_remark(
         "other members' clients avoid this member, but its own stay, because a backup can be a real server",
     ))

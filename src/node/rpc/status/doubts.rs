@@ -1,54 +1,59 @@
 //! What a member only suspects about its clients. A doubt makes the verdict `unknown`, and never pages.
 
-use super::members::Seen;
+use super::members::ObservedMember;
 use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
-use vipd_api::problem::{Kind, Names, per_member};
+use vipd_api::problem::{NameList, ProblemKind, per_member};
 use vipd_api::proto::Problem;
-use vipd_engine::decide::Tally;
-use vipd_model::{DeclaredPart, Part, PartState};
+use vipd_engine::decide::RequestTally;
+use vipd_model::{DeclaredServicePart, ServicePart, ServicePartState};
 
 /// The kinds of problem that give the reason for a doubt.
-pub(super) const REASONS: [Kind; 4] =
-    [Kind::FrontendFails, Kind::CheckBlind, Kind::HealthUnknown, Kind::ProxiesDown];
+pub(super) const DOUBT_KINDS: [ProblemKind; 4] = [
+    ProblemKind::FrontendFails,
+    ProblemKind::CheckBlind,
+    ProblemKind::HealthUnknown,
+    ProblemKind::ProxiesDown,
+];
 
 /// Returns true if the clients of `member` may fail, although it passes its health checks.
-pub(super) fn is_in_doubt(member: &Seen<'_>) -> bool {
+pub(super) fn is_in_doubt(member: &ObservedMember<'_>) -> bool {
     let rejections = &member.requests;
     !rejections.failing_frontends.is_empty()
         || rejections.broken_by_reload.is_some()
-        || !rejections.failing_in_a_row.is_empty()
+        || !rejections.backends_failing_in_a_row.is_empty()
         || rejections.idle_without_servers
         || rejections.rows_unread
         || has_unseen_backend(member)
 }
 
 /// Returns true if `member` cannot read the state of a required backend.
-fn has_unseen_backend(member: &Seen<'_>) -> bool {
-    let is_unseen =
-        |entry: &DeclaredPart| matches!(entry.part, Part::Backend(_)) && entry.state == PartState::Unknown;
+fn has_unseen_backend(member: &ObservedMember<'_>) -> bool {
+    let is_unseen = |entry: &DeclaredServicePart| {
+        matches!(entry.part, ServicePart::Backend(_)) && entry.state == ServicePartState::Unknown
+    };
     member.haproxy.blind_check.is_some() && member.peer.declared.iter().any(is_unseen)
 }
 
-pub(super) fn warnings(members: &[Seen<'_>]) -> Vec<Problem> {
+pub(super) fn warnings(members: &[ObservedMember<'_>]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| m.may_serve());
     [
         per_member(serving(), |m, who| broken_by_reload(m, who).or_else(|| failing_frontends(m, who))),
         per_member(serving(), failing_in_a_row),
         per_member(members, kept_connections),
-        per_member(serving(), delay),
+        per_member(serving(), queue_delay),
     ]
     .concat()
 }
 
 /// Returns true if `member` fails clients that no route leads to it any more.
-pub(super) fn fails_kept_connections(member: &Seen<'_>) -> bool {
+pub(super) fn fails_kept_connections(member: &ObservedMember<'_>) -> bool {
     member.is_reachable && member.requests.fails_kept_connections
 }
 
-fn kept_connections(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn kept_connections(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     fails_kept_connections(m).then(|| {
         Problem::new(
-            Kind::FrontendFails,
+            ProblemKind::FrontendFails,
             format!("most requests fail on the connections that {who} kept after a move"),
         )
         .with_remedy("systemctl reload haproxy there, which makes those clients reconnect")
@@ -57,18 +62,18 @@ fn kept_connections(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 /// A backend that keeps turning clients away has a problem of its own.
-fn failing_in_a_row(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let mut failing_in_a_row = m.requests.failing_in_a_row.clone();
-    failing_in_a_row.retain(|name| !m.requests.turning_away.contains(name));
+fn failing_in_a_row(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
+    let mut failing_in_a_row = m.requests.backends_failing_in_a_row.clone();
+    failing_in_a_row.retain(|name| !m.requests.rejecting_backends.contains(name));
     if failing_in_a_row.is_empty() || !m.requests.failing_frontends.is_empty() {
         return None;
     }
-    let names = Names::of(failing_in_a_row);
+    let names = NameList::of(failing_in_a_row);
     let summary = format!(
         "the last requests to {} {names} on {who} have all failed",
         names.pick("backend", "backends")
     );
-    let problem = Problem::new(Kind::FrontendFails, summary)
+    let problem = Problem::new(ProblemKind::FrontendFails, summary)
         .with_remedy("try a request, and read HAProxy's log: the servers pass their checks, but may refuse or fail the traffic");
     Some(
         problem.with_remark(
@@ -77,29 +82,30 @@ fn failing_in_a_row(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     )
 }
 
-fn broken_by_reload(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn broken_by_reload(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let frontend = m.requests.broken_by_reload.as_ref()?;
     let summary = format!(
         "frontend {frontend} on {who} worked before HAProxy's last reload, and now fails most requests"
     );
-    Some(Problem::new(Kind::FrontendFails, summary).with_remedy(GO_BACK).with_remark(IF_MAINTENANCE))
+    Some(Problem::new(ProblemKind::FrontendFails, summary).with_remedy(GO_BACK).with_remark(IF_MAINTENANCE))
 }
 
-fn failing_frontends(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn failing_frontends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let frontends = &m.requests.failing_frontends;
-    let counts =
-        |(name, tally): &(String, Tally)| format!("{} of {} to frontend {name}", tally.failed(), tally.asked);
+    let counts = |(name, tally): &(String, RequestTally)| {
+        format!("{} of {} to frontend {name}", tally.failed(), tally.total)
+    };
     (!frontends.is_empty()).then(|| {
-        let counts = Names::of(frontends.iter().map(counts));
-        Problem::new(Kind::FrontendFails, format!("most requests on {who} get a 5xx or no response: {counts}"))
+        let counts = NameList::of(frontends.iter().map(counts));
+        Problem::new(ProblemKind::FrontendFails, format!("most requests on {who} get a 5xx or no response: {counts}"))
             .with_remedy("try a request, and read HAProxy's log: a rule may choose no backend, or the servers may fail or hang")
             .with_remark("this moves no client, because a scanner on a quiet site looks the same")
     })
 }
 
-fn delay(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn queue_delay(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let delay = m.requests.delay.as_ref()?;
     let summary = format!("clients keep waiting in a queue of HAProxy on {who}");
     let remedy = "unless that is intended, raise the limit in haproxy.cfg, or see why the servers are slow";
-    Some(Problem::new(Kind::HaproxyDelays, summary).because(delay).with_remedy(remedy))
+    Some(Problem::new(ProblemKind::HaproxyDelays, summary).because(delay).with_remedy(remedy))
 }

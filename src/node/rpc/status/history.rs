@@ -2,11 +2,11 @@
 
 use prost::Message as _;
 
-use super::View;
-use crate::timeline::Timeline;
+use super::StatusInputs;
+use crate::timeline::EventTimeline;
 use vipd_api::proto;
 use vipd_api::words::REASSIGNMENT;
-use vipd_engine::ledger::{Move, Phases, Reassignment};
+use vipd_engine::ledger::{MovePhases, MoveRecord, Reassignment};
 use vipd_model::WallMs;
 
 /// The maximum size of the moves in a history response. It is limited because any viewer may request the history. With two route
@@ -15,11 +15,11 @@ use vipd_model::WallMs;
 pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
 
 /// The encoding overhead of one protobuf field (its tag and length), in bytes.
-const FRAMED: usize = 4;
+const FIELD_OVERHEAD_BYTES: usize = 4;
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// Returns up to `limit` past moves, and what has happened since the move before them. A `limit` of 0 means no limit.
-    pub fn history(&self, limit: usize, timeline: &Timeline) -> proto::History {
+    pub fn history(&self, limit: usize, timeline: &EventTimeline) -> proto::History {
         let limit = if limit == 0 { usize::MAX } else { limit };
         let mut moves = self.moves(limit.saturating_add(1));
         let left_out = moves.split_off(limit.min(moves.len()));
@@ -33,7 +33,7 @@ impl View<'_> {
     pub(super) fn moves(&self, limit: usize) -> Vec<proto::Move> {
         let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
         let fits = |(_, mut shown): (u64, proto::Move)| {
-            let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
+            let ids: usize = shown.request_ids.iter().map(|id| id.len() + FIELD_OVERHEAD_BYTES).sum();
             match for_ids.checked_sub(ids) {
                 Some(less) => for_ids = less,
                 // The budget for request ids is used up. Omit them from this move and from all older moves.
@@ -43,14 +43,14 @@ impl View<'_> {
                     shown.request_ids = Vec::new();
                 }
             }
-            left = left.checked_sub(shown.encoded_len() + FRAMED)?;
+            left = left.checked_sub(shown.encoded_len() + FIELD_OVERHEAD_BYTES)?;
             Some(shown)
         };
         let ledger = self.engine.ledger();
         // A move's epoch and a reassignment's version are both log indexes, so they can be sorted together.
-        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, a_move(moved)));
+        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, move_to_proto(moved)));
         let reassignments =
-            ledger.assignment.history.iter().map(|entry| (entry.version, a_reassignment(entry)));
+            ledger.assignment.history.iter().map(|entry| (entry.version, reassignment_to_proto(entry)));
         let mut all: Vec<_> = moves.chain(reassignments).collect();
         all.sort_by_key(|(index, _)| *index);
         all.into_iter().rev().take(limit).map_while(fits).collect()
@@ -58,10 +58,10 @@ impl View<'_> {
 }
 
 /// Converts a move to its protobuf form. Durations are in milliseconds, with three decimals.
-pub fn a_move(m: &Move) -> proto::Move {
+pub fn move_to_proto(m: &MoveRecord) -> proto::Move {
     #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
     let ms = |us: u64| us as f64 / 1000.0;
-    let Phases { detect, elect, claim, address, route, verify } = m.phases;
+    let MovePhases { detect, elect, claim, address, route, verify } = m.phases;
     proto::Move {
         kind: m.kind.into_str().to_owned(),
         from: m.from.as_ref().map(ToString::to_string),
@@ -84,7 +84,7 @@ pub fn a_move(m: &Move) -> proto::Move {
     }
 }
 
-fn a_reassignment(entry: &Reassignment) -> proto::Move {
+fn reassignment_to_proto(entry: &Reassignment) -> proto::Move {
     proto::Move {
         kind: REASSIGNMENT.to_owned(),
         from: Some(entry.from.to_string()),

@@ -5,26 +5,26 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::View;
-use crate::report::{Received, with_relay_status};
-use vipd_api::problem::Named;
+use super::StatusInputs;
+use crate::report::{ReceivedReport, with_relay_status};
+use vipd_api::problem::NamedMember;
 use vipd_api::proto;
 use vipd_api::report::health;
 use vipd_api::words::MemberRole;
-use vipd_engine::decide::{RelayStatus, Role};
-use vipd_model::{Health, Incarnation, Member, WallMs, cut, millis};
-use vipd_transport::tls::Lifetime;
+use vipd_engine::decide::{RaftRole, RelayStatus};
+use vipd_model::{Health, Incarnation, MemberDescription, WallMs, cut, millis};
+use vipd_transport::tls::CertificateLifetime;
 
 /// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
 /// (`WORDS_MAX`), the ARN, and the line to add to the policy.
 pub(super) const DENIAL_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub(super) struct Seen<'a> {
+pub(super) struct ObservedMember<'a> {
     pub name: String,
-    id: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     /// Its entry in the membership.
-    pub agreed: Member,
+    pub description: MemberDescription,
     pub is_voter: bool,
     pub is_drained: bool,
     /// It reports, and acknowledges the leader.
@@ -36,24 +36,24 @@ pub(super) struct Seen<'a> {
     pub health: Health,
     /// The local member's own knowledge where it has any, because a silent member's kernel still answers the probes.
     pub forwarding: RelayStatus,
-    report: Cow<'a, Received>,
+    report: Cow<'a, ReceivedReport>,
 }
 
-impl Deref for Seen<'_> {
-    type Target = Received;
+impl Deref for ObservedMember<'_> {
+    type Target = ReceivedReport;
 
-    fn deref(&self) -> &Received {
+    fn deref(&self) -> &ReceivedReport {
         &self.report
     }
 }
 
-impl Named for Seen<'_> {
+impl NamedMember for ObservedMember<'_> {
     fn name(&self) -> &str {
         &self.name
     }
 }
 
-impl Seen<'_> {
+impl ObservedMember<'_> {
     /// Returns false if the member is silent or serves no client. That problem then explains more than any detail of its
     /// HAProxy.
     pub(super) fn may_serve(&self) -> bool {
@@ -64,10 +64,10 @@ impl Seen<'_> {
         }
     }
 
-    pub(super) fn certificate(&self) -> Option<Lifetime> {
+    pub(super) fn certificate(&self) -> Option<CertificateLifetime> {
         // A certificate whose start is unknown counts as long-lived.
         let from = WallMs::of_rfc3339(self.wire.certificate_from()).unwrap_or(WallMs(0));
-        Some(Lifetime { from, until: WallMs::of_rfc3339(self.wire.certificate_expires())? })
+        Some(CertificateLifetime { from, until: WallMs::of_rfc3339(self.wire.certificate_expires())? })
     }
 
     /// Returns `None` if the name is missing, or unsafe in a shell command.
@@ -78,39 +78,40 @@ impl Seen<'_> {
     }
 }
 
-impl<'a> View<'a> {
+impl<'a> StatusInputs<'a> {
     /// Returns the members of the cluster, or those in the configuration file if no cluster has formed yet.
-    pub(super) fn members(&self) -> Vec<Seen<'a>> {
+    pub(super) fn members(&self) -> Vec<ObservedMember<'a>> {
         let raft = self.engine.raft();
-        let mut all: Vec<_> = raft.members().map(|(id, m)| self.see(Some(id), m)).collect();
+        let mut all: Vec<_> = raft.members().map(|(id, m)| self.observe_member(Some(id), m)).collect();
         if all.is_empty() {
-            return self.config.members.iter().map(|m| self.see(None, m)).collect();
+            return self.config.members.iter().map(|m| self.observe_member(None, m)).collect();
         }
         if raft.member(&self.config.member).is_none() {
-            all.push(self.see(None, &self.config.own()));
+            all.push(self.observe_member(None, &self.config.own()));
         }
         all
     }
 
-    fn see(&self, id: Option<Incarnation>, agreed: &Member) -> Seen<'a> {
+    fn observe_member(&self, id: Option<Incarnation>, agreed: &MemberDescription) -> ObservedMember<'a> {
         let name = &agreed.name;
         let is_me = *name == self.config.member;
         let last = self.reports.get(name);
         let report = match last {
-            _ if is_me => Cow::Owned(Received::new(Arc::new(self.me()), self.now, true)),
+            _ if is_me => Cow::Owned(ReceivedReport::new(Arc::new(self.own_report()), self.now, true)),
             Some(report) => Cow::Borrowed(report),
-            None => Cow::Owned(Received::new(Arc::default(), self.now, false)),
+            None => Cow::Owned(ReceivedReport::new(Arc::default(), self.now, false)),
         };
-        let is_silent = !is_me && (last.is_none() || !self.reports(name.as_str()));
-        let last_heard = last.map(|report| report.peer.heard).or(self.exits.get(name).map(|exit| exit.at));
+        let is_silent = !is_me && (last.is_none() || !self.is_reporting(name.as_str()));
+        let last_heard =
+            last.map(|report| report.peer.received_at).or(self.exits.get(name).map(|exit| exit.at));
         let raft = self.engine.raft();
-        Seen {
+        ObservedMember {
             name: name.to_string(),
-            id,
-            agreed: agreed.clone(),
-            is_voter: raft.is_voter(name) && !(is_me && raft.removed.is_some()),
+            incarnation: id,
+            description: agreed.clone(),
+            is_voter: raft.is_voter(name) && !(is_me && raft.removal_index.is_some()),
             is_drained: self.is_drained(name),
-            is_reachable: is_me || (self.reports(name.as_str()) && self.engine.acknowledges(name)),
+            is_reachable: is_me || (self.is_reporting(name.as_str()) && self.engine.acknowledges(name)),
             is_silent,
             silent_for: if is_silent { last_heard.map(|at| self.now.since(at)) } else { None },
             health: if is_silent {
@@ -128,9 +129,9 @@ impl<'a> View<'a> {
     }
 
     /// Prints the members for a status.
-    pub(super) fn entries(&self, members: &[Seen<'_>]) -> Vec<proto::Member> {
-        let mut all: Vec<_> = members.iter().map(|m| self.entry(m)).collect();
-        if let Some((age, learners)) = self.engine.lingering(self.now) {
+    pub(super) fn member_entries(&self, members: &[ObservedMember<'_>]) -> Vec<proto::Member> {
+        let mut all: Vec<_> = members.iter().map(|m| self.member_entry(m)).collect();
+        if let Some((age, learners)) = self.engine.lingering_learners(self.now) {
             for entry in all.iter_mut().filter(|m| learners.iter().any(|name| name.as_str() == m.name)) {
                 entry.learner_for_s = Some(age.as_secs());
             }
@@ -138,8 +139,8 @@ impl<'a> View<'a> {
         all
     }
 
-    pub(super) fn entry(&self, m: &Seen<'_>) -> proto::Member {
-        let Member { name, peer, admin, zone, priority, witness } = &m.agreed;
+    pub(super) fn member_entry(&self, m: &ObservedMember<'_>) -> proto::Member {
+        let MemberDescription { name, peer, admin, zone, priority, witness } = &m.description;
         let mut entry = proto::Member {
             name: m.name.clone(),
             choices: Vec::new(),
@@ -158,7 +159,7 @@ impl<'a> View<'a> {
         if entry.zone.is_empty() {
             entry.zone = zone.clone().unwrap_or_default();
         }
-        if let Some(id) = m.id {
+        if let Some(id) = m.incarnation {
             entry.incarnation = id.to_string();
         }
         if *name == self.config.member {
@@ -181,14 +182,15 @@ impl<'a> View<'a> {
             entry.relay = Some(with_relay_status(entry.relay.unwrap_or_default(), &m.forwarding, self.now));
         }
         if let Some(relay) = entry.relay.as_mut().filter(|relay| relay.ends_in_s.is_some()) {
-            relay.keep_with = self.way_back(name);
+            relay.keep_with = self.move_back_command(name);
         }
         if self.engine.is_owner() {
-            entry.resets_connections = Some(self.engine.resets_connections(name).unwrap_or_default());
+            entry.resets_connections =
+                Some(self.engine.why_move_resets_connections(name).unwrap_or_default());
         }
         let raft = self.engine.raft();
-        entry.unfit = (raft.role == Role::Leader)
-            .then(|| cut(&self.engine.unfit(name).unwrap_or_default(), DENIAL_MAX));
+        entry.unfit = (raft.role == RaftRole::Leader)
+            .then(|| cut(&self.engine.why_unfit(name).unwrap_or_default(), DENIAL_MAX));
         entry.lag = raft.last_index.saturating_sub(entry.applied);
         entry
     }

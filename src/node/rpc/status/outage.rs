@@ -1,27 +1,31 @@
 //! Describes an outage, which `status` lists before all other problems. The message includes the cause and the reason
 //! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
-use super::View;
-use super::advice::{NO_ALTERNATIVE, Refuges, command, release_step, trial};
-use super::clients::{JudgedRoute, Target};
-use super::members::Seen;
+use super::StatusInputs;
+use super::advice::{AlternativeMembers, NO_ALTERNATIVE, command_line, release_step, trial_advice};
+use super::clients::{JudgedRoute, JudgedRouteTarget};
+use super::members::ObservedMember;
 use super::ports::closed_port;
 use super::problems::{WAIT_FOR_EC2, not_healthy};
-use vipd_api::problem::{Kind, Names};
+use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto::{self, Problem};
 use vipd_api::rescue;
 use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
-use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{Force, Reception, WayOut};
-use vipd_model::route::Explanation;
-use vipd_model::{Name, Resource};
+use vipd_config::QuorumLossPolicy;
+use vipd_engine::decide::{ClientReception, ForceRequirement, MoveAdvice};
+use vipd_model::route::ErrorExplanation;
+use vipd_model::{Name, RouteResource};
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
     /// owner, or if the route is in sync.
-    pub(super) fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&Explanation> {
+    pub(super) fn swap_error(
+        &self,
+        vip: &proto::VipRoutes,
+        route: &proto::Route,
+    ) -> Option<&ErrorExplanation> {
         if !self.engine.is_owner() || route.in_sync {
             return None;
         }
@@ -32,7 +36,7 @@ impl View<'_> {
     /// local member may have missed a move. `problems` are those of the members.
     pub(super) fn outage(
         &self,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         routes: &[JudgedRoute<'_>],
         problems: &[Problem],
         may_be_outdated: bool,
@@ -41,103 +45,117 @@ impl View<'_> {
         let verdict = routes.iter().map(|route| route.verdict).max()?;
         let (kind, result) = match (failing, routes.len()) {
             (0, _) if verdict == Verdict::ProbablyNotServed => {
-                (Kind::MaybeNotServed, "clients are probably not served".to_owned())
+                (ProblemKind::MaybeNotServed, "clients are probably not served".to_owned())
             }
             (0, _) if verdict == Verdict::PartlyServed && !may_be_outdated => {
-                (Kind::NotServed, "some requests fail".to_owned())
+                (ProblemKind::NotServed, "some requests fail".to_owned())
             }
             // The missing quorum matters more than a faint doubt.
             (0, _) if !self.has_quorum() => return None,
-            (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
+            (0, _) => (ProblemKind::MaybeNotServed, "clients may get no answer".to_owned()),
             _ if may_be_outdated => {
                 let me = &self.config.member;
-                (Kind::MaybeNotServed, format!("clients get no answer, unless {me} has missed a move"))
+                (ProblemKind::MaybeNotServed, format!("clients get no answer, unless {me} has missed a move"))
             }
-            (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
-            (_, all) => (Kind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes")),
+            (_, all) if failing == all => (ProblemKind::NotServed, "nobody serves the VIP".to_owned()),
+            (_, all) => {
+                (ProblemKind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes"))
+            }
         };
         let worst = routes.iter().filter(|route| route.verdict == verdict);
-        let ends: Vec<_> = worst.filter_map(|route| Some((route, self.end_of(kind, route)?))).collect();
+        let ends: Vec<_> =
+            worst.filter_map(|route| Some((route, self.target_problem(kind, route)?))).collect();
         let (first, end) = ends.first()?;
         let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
         let tables = || alike().filter(|r| r.vip.address == first.vip.address).map(|r| &r.route.route_table);
         let subject = if routes.len() > 1 && alike().count() == routes.len() {
             "every route".to_owned()
         } else {
-            let named = in_words(first.vip, &Names::of(tables()));
+            let named = in_words(first.vip, &NameList::of(tables()));
             match alike().find(|r| r.vip.allocation.is_some() && r.vip.address != first.vip.address) {
-                Some(other) => format!("{named}, like {},", in_words(other.vip, &Names::default())),
+                Some(other) => format!("{named}, like {},", in_words(other.vip, &NameList::default())),
                 None => named,
             }
         };
         let summary = format!("{result}: {subject} {}", end.summary);
         let outage = Problem { summary, ..end.clone() }.of_resources(tables());
-        Some(self.with_obstacle(outage, members, &self.refuges(members, problems, first), first))
+        Some(self.with_obstacle(outage, members, &self.alternative_members(members, problems, first), first))
     }
 
     /// Describes what is wrong with a route's target. The summary is a predicate, whose subject is the route.
-    fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
+    fn target_problem(&self, kind: ProblemKind, judged: &JudgedRoute<'_>) -> Option<Problem> {
         let route = |predicate: &str| Problem::new(kind, predicate);
         Some(match &judged.target {
-            Target::Member(member, reception) | Target::Presumed(member, reception) => {
-                self.end_at_member(kind, judged, member, *reception)?
+            JudgedRouteTarget::Member(member, reception)
+            | JudgedRouteTarget::PresumedMember(member, reception) => {
+                self.member_target_problem(kind, judged, member, *reception)?
             }
-            Target::Harmed(member, harm) => points_to(kind, member, &harm.clause).like(harm.problem.clone()),
-            Target::Nothing if judged.route.state() == RouteState::Missing => route("points to nothing"),
-            Target::Nothing => route(&format!("points to nothing ({})", judged.route.state)),
-            Target::Foreign => {
+            JudgedRouteTarget::ImpairedMember(member, harm) => {
+                points_to(kind, member, &harm.clause).like(harm.problem.clone())
+            }
+            JudgedRouteTarget::Nothing if judged.route.state() == RouteState::Missing => {
+                route("points to nothing")
+            }
+            JudgedRouteTarget::Nothing => route(&format!("points to nothing ({})", judged.route.state)),
+            JudgedRouteTarget::Foreign => {
                 let target = judged.route.target.as_deref().unwrap_or("a target");
                 let foreign = route(&format!("points to {target}, which is no member"));
                 foreign.with_remedy("ask again in a few seconds, because vipd is correcting the route")
             }
-            Target::Contended => route("keeps being changed"),
-            Target::Unknown => return None,
+            JudgedRouteTarget::Contended => route("keeps being changed"),
+            JudgedRouteTarget::Unknown => return None,
         })
     }
 
-    fn end_at_member(
+    fn member_target_problem(
         &self,
-        kind: Kind,
+        kind: ProblemKind,
         judged: &JudgedRoute<'_>,
-        m: &Seen<'_>,
-        reception: Reception,
+        m: &ObservedMember<'_>,
+        reception: ClientReception,
     ) -> Option<Problem> {
         let at = |state: &str| points_to(kind, m, state);
-        let nameless = Names::default();
+        let nameless = NameList::default();
         Some(match reception {
-            Reception::Served | Reception::Unknown => return None,
-            Reception::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
-            Reception::NoSocket if m.peer.has_socket_moved => {
+            ClientReception::Served | ClientReception::Unknown => return None,
+            ClientReception::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
+            ClientReception::NoSocket if m.peer.has_socket_moved => {
                 at("where HAProxy's socket is gone").like(not_healthy(m, &nameless))
             }
-            Reception::NoSocket => at("where HAProxy may not be running").like(not_healthy(m, &nameless)),
-            Reception::PortClosed => at("which does not accept clients").like(closed_port(m, &nameless)?),
-            Reception::PortInDoubt => at("which may not accept clients").like(closed_port(m, &nameless)?),
+            ClientReception::NoSocket => {
+                at("where HAProxy may not be running").like(not_healthy(m, &nameless))
+            }
+            ClientReception::PortClosed => {
+                at("which does not accept clients").like(closed_port(m, &nameless)?)
+            }
+            ClientReception::PortInDoubt => {
+                at("which may not accept clients").like(closed_port(m, &nameless)?)
+            }
             // Do not advise adding the address by hand, because vipd would remove it again.
-            Reception::NoAddress
-                if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
+            ClientReception::NoAddress
+                if !self.has_quorum() && self.config.policy.on_quorum_loss == QuorumLossPolicy::Release =>
             {
                 at("which lacks the address (policy.on_quorum_loss is release)")
                     .with_remedy(rescue::keep_the_address(self.config.is_set_up_by_init))
             }
-            Reception::NoAddress => at("which lacks the address").with_remedy(format!(
+            ClientReception::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}{}",
                 judged.vip.address,
                 m.vip_interface().unwrap_or(&self.config.vip.interface),
                 if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
-            Reception::Silent if self.keeps_table_while_silent(m, judged.route) => {
+            ClientReception::Silent if self.keeps_table_while_silent(m, judged.route) => {
                 at("which is silent").with_remark("its service port still answers")
             }
-            Reception::Silent => at("which is silent"),
-            Reception::Ineligible => {
+            ClientReception::Silent => at("which is silent"),
+            ClientReception::Ineligible => {
                 at("which is not allowed to become the owner").because_of(&m.ineligibility())
             }
         })
     }
 
     /// Returns true if a zone's `route` is still assigned to the silent `member`, whose service port answers.
-    fn keeps_table_while_silent(&self, member: &Seen<'_>, route: &proto::Route) -> bool {
+    fn keeps_table_while_silent(&self, member: &ObservedMember<'_>, route: &proto::Route) -> bool {
         let states = self.engine.members();
         let answers = states.named(&member.name).is_some_and(|state| states.answers_probes(state.name()));
         answers && !member.is_drained && route.zone.is_some() && route.member.as_ref() == Some(&member.name)
@@ -148,16 +166,17 @@ impl View<'_> {
     fn with_obstacle(
         &self,
         mut outage: Problem,
-        members: &[Seen<'_>],
-        refuges: &Refuges,
+        members: &[ObservedMember<'_>],
+        refuges: &AlternativeMembers,
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         // The same clients would fill the next HAProxy.
-        if matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::HaproxyBusy) {
+        if matches!(&judged.target, JudgedRouteTarget::ImpairedMember(_, harm) if harm.problem.kind() == ProblemKind::HaproxyBusy)
+        {
             return outage;
         }
         if !self.has_quorum() {
-            return self.without_majority(outage, members, &refuges.sure, judged);
+            return self.with_rescue_advice(outage, members, &refuges.certain, judged);
         }
         if self.is_contended(judged.vip, judged.route) {
             return Problem { remarks: Vec::new(), ..outage }
@@ -165,31 +184,34 @@ impl View<'_> {
         }
         // A move does not create a missing route.
         let hold = match judged.target {
-            Target::Nothing | Target::Foreign => None,
-            _ => key(judged.vip, judged.route).and_then(|key| self.engine.hold(&key.resource())),
+            JudgedRouteTarget::Nothing | JudgedRouteTarget::Foreign => None,
+            _ => key(judged.vip, judged.route).and_then(|key| self.engine.move_blocker(&key.resource())),
         };
         let release = hold.as_ref().and_then(release_step);
         let Some((action, error)) = self.ec2_error(judged) else {
             return match (release, &judged.target) {
                 // Adding the address is as quick as a move.
-                (Some(step), Target::Member(_, Reception::NoAddress)) => outage.then(&step),
+                (Some(step), JudgedRouteTarget::Member(_, ClientReception::NoAddress)) => outage.then(&step),
                 (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
-                (None, Target::Harmed(member, _) | Target::Member(member, Reception::PortClosed)) => {
-                    self.with_way_out(outage, judged, member, refuges)
-                }
+                (
+                    None,
+                    JudgedRouteTarget::ImpairedMember(member, _)
+                    | JudgedRouteTarget::Member(member, ClientReception::PortClosed),
+                ) => self.with_outage_remedy(outage, judged, member, refuges),
                 // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
                 (
                     None,
-                    Target::Member(member, Reception::Silent) | Target::Presumed(member, Reception::Silent),
+                    JudgedRouteTarget::Member(member, ClientReception::Silent)
+                    | JudgedRouteTarget::PresumedMember(member, ClientReception::Silent),
                 ) if self.keeps_table_while_silent(member, judged.route) => {
-                    match self.way_out(judged, member, &refuges.sure) {
-                        Some(WayOut::Command(advice)) => {
-                            outage.first(&format!("if its clients fail: {}", command(&advice, "")))
+                    match self.outage_remedy(judged, member, &refuges.certain) {
+                        Some(MoveAdvice::Command(advice)) => {
+                            outage.first(&format!("if its clients fail: {}", command_line(&advice, "")))
                         }
-                        _ => self.with_way_out(outage, judged, member, refuges),
+                        _ => self.with_outage_remedy(outage, judged, member, refuges),
                     }
                 }
-                (None, _) if hold.is_some() && refuges.are_none() => outage.with_remark(NO_ALTERNATIVE),
+                (None, _) if hold.is_some() && refuges.is_empty() => outage.with_remark(NO_ALTERNATIVE),
                 (None, _) => outage,
             };
         };
@@ -202,7 +224,7 @@ impl View<'_> {
         let outage = self.with_manual_change(outage.because_of(error), members, judged, error);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
-        match (release, self.engine.members().drained_caller()) {
+        match (release, self.engine.members().drained_ec2_caller()) {
             (Some(step), _) => outage.then(&step),
             (None, Some(name)) if is_zonal => {
                 let resume = if self.engine.ledger().paused.is_some() { " && vipctl resume" } else { "" };
@@ -216,63 +238,65 @@ impl View<'_> {
     }
 
     /// Adds the engine's advice for clients that it sees no motive to move.
-    fn with_way_out(
+    fn with_outage_remedy(
         &self,
         outage: Problem,
         judged: &JudgedRoute<'_>,
-        assignee: &Seen<'_>,
-        refuges: &Refuges,
+        assignee: &ObservedMember<'_>,
+        refuges: &AlternativeMembers,
     ) -> Problem {
-        let is_trial = refuges.sure.is_empty();
-        let targets = if is_trial { &refuges.possible } else { &refuges.sure };
-        let is_backend =
-            matches!(&judged.target, Target::Harmed(_, harm) if harm.problem.kind() == Kind::ProxiesDown);
-        match self.way_out(judged, assignee, targets) {
-            Some(WayOut::Command(advice)) => {
+        let is_trial = refuges.certain.is_empty();
+        let targets = if is_trial { &refuges.possible } else { &refuges.certain };
+        let is_backend = matches!(&judged.target, JudgedRouteTarget::ImpairedMember(_, harm) if harm.problem.kind() == ProblemKind::ProxiesDown);
+        match self.outage_remedy(judged, assignee, targets) {
+            Some(MoveAdvice::Command(advice)) => {
                 // vipd moves clients by itself for a required backend. Any other one may matter less than what the move costs.
-                let comes_last = is_backend && matches!(advice.force, Force::Costs(_));
+                let comes_last = is_backend && matches!(advice.force, ForceRequirement::AcceptsLoss(_));
                 let add = if comes_last { Problem::then } else { Problem::first };
                 if !is_trial {
-                    return add(outage, &command(&advice, ""));
+                    return add(outage, &command_line(&advice, ""));
                 }
-                let [step, doubt] = trial(&advice, self.has_elastic_ip(assignee));
+                let [step, doubt] = trial_advice(&advice, self.has_elastic_ip(assignee));
                 add(outage, &step).with_remark(doubt)
             }
-            Some(WayOut::Refused { target, why }) => {
+            Some(MoveAdvice::Refused { target, why }) => {
                 let could = if is_trial { "might" } else { "could" };
                 outage.with_remark(format!(
                     "{target} {could} serve, but no command moves the clients there now: {why}"
                 ))
             }
-            Some(WayOut::Nowhere) => outage.with_remark(NO_ALTERNATIVE),
+            Some(MoveAdvice::NoTarget) => outage.with_remark(NO_ALTERNATIVE),
             None => outage,
         }
     }
 
-    fn has_elastic_ip(&self, member: &Seen<'_>) -> bool {
+    fn has_elastic_ip(&self, member: &ObservedMember<'_>) -> bool {
         let mut assignees = self.engine.ledger().assignment.assignees.iter();
         assignees.any(|(resource, assignee)| {
-            matches!(resource, Resource::ElasticIp(_)) && assignee.as_str() == member.name
+            matches!(resource, RouteResource::ElasticIp(_)) && assignee.as_str() == member.name
         })
     }
 
     /// Without a majority only an operator can change a route. Advises that first, if a member is left that could serve.
-    fn without_majority(
+    fn with_rescue_advice(
         &self,
         outage: Problem,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         refuges: &[Name],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         let is_best_place = judged.verdict == Verdict::PartlyServed && refuges.is_empty();
-        if is_best_place || matches!(judged.target, Target::Member(_, Reception::NoAddress)) {
+        if is_best_place || matches!(judged.target, JudgedRouteTarget::Member(_, ClientReception::NoAddress))
+        {
             return outage;
         }
-        if self.engine.read_error().is_some_and(Explanation::is_failure_of_ec2) {
+        if self.engine.read_error().is_some_and(ErrorExplanation::is_failure_of_ec2) {
             return outage.then("start one of the lost hosts; no route can change while EC2 itself fails");
         }
-        let is_survivor = |m: &&Seen<'_>| {
-            self.reports(&m.name) && rescue::can_serve(&self.entry(m)) && !outage.members.contains(&m.name)
+        let is_survivor = |m: &&ObservedMember<'_>| {
+            self.is_reporting(&m.name)
+                && rescue::can_serve(&self.member_entry(m))
+                && !outage.members.contains(&m.name)
         };
         let survivors = members.iter().filter(is_survivor);
         let survivor = survivors.min_by_key(|m| {
@@ -283,7 +307,8 @@ impl View<'_> {
                 .then("start one of the lost hosts, or repair a running one and run vipctl rescue there");
         };
         // The fault may be on our side, and the others may serve the clients beyond a partition.
-        let condition = if outage.kind() == Kind::NotServed { "" } else { "if clients get no answer, " };
+        let condition =
+            if outage.kind() == ProblemKind::NotServed { "" } else { "if clients get no answer, " };
         let outage = outage.first(&format!("{condition}{step}"));
         match self.engine.read_error().filter(|error| error.is_throttling()) {
             Some(error) => outage.first(&format!("EC2 throttles the account: {}", error.remedy)),
@@ -295,16 +320,16 @@ impl View<'_> {
     fn with_manual_change(
         &self,
         outage: Problem,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         judged: &JudgedRoute<'_>,
-        error: &Explanation,
+        error: &ErrorExplanation,
     ) -> Problem {
         if self.awaits_new_route(judged) {
             // The error already has the command that creates the route.
             return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
         }
         let assignee = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
-        if !assignee.is_some_and(|m| m.is_reachable && rescue::can_serve(&self.entry(m))) {
+        if !assignee.is_some_and(|m| m.is_reachable && rescue::can_serve(&self.member_entry(m))) {
             outage
         } else if error.is_throttling() {
             outage.then(rescue::WHILE_THROTTLED)
@@ -321,7 +346,7 @@ impl View<'_> {
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
     /// the error.
-    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &Explanation)> {
+    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &ErrorExplanation)> {
         if !self.engine.is_owner() || judged.route.in_sync {
             return None;
         }
@@ -330,6 +355,6 @@ impl View<'_> {
     }
 }
 
-fn points_to(kind: Kind, member: &Seen<'_>, state: &str) -> Problem {
+fn points_to(kind: ProblemKind, member: &ObservedMember<'_>, state: &str) -> Problem {
     Problem::new(kind, format!("points to {}, {state}", member.name)).of_members([&member.name])
 }

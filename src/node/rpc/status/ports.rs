@@ -1,17 +1,17 @@
 //! Interprets the results of the service port probes for `status`.
 
-use super::members::Seen;
-use vipd_api::problem::{Kind, Names};
+use super::members::ObservedMember;
+use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto::Problem;
 use vipd_engine::decide::PortFinding;
 
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
      whether its connection tracking table is full";
 
-pub(super) fn closed_port(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+pub(super) fn closed_port(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let problem = failed_probes(member, who)?;
     // The clients that wait for a full HAProxy fill the kernel's queue, so the probes fail too.
-    Some(match &member.haproxy.busy {
+    Some(match &member.haproxy.reached_limit {
         None => problem,
         Some(limit) => {
             problem.first(&format!("raise the limit in haproxy.cfg, because HAProxy is busy: {limit}"))
@@ -19,12 +19,12 @@ pub(super) fn closed_port(member: &Seen<'_>, who: &Names) -> Option<Problem> {
     })
 }
 
-fn failed_probes(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn failed_probes(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let port = member.haproxy.closed_port?;
     let cause = format!("no other member can connect to its port {port}");
     let closed = |more: &str| {
         let is_unbound = member.peer.declared.unbound_ports().any(|unbound| unbound == port);
-        Problem::new(Kind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
+        Problem::new(ProblemKind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
             .because(&format!("{cause}{more}"))
             .with_remedy(if is_unbound {
                 "add a bind line for that port to haproxy.cfg"
@@ -39,16 +39,18 @@ fn failed_probes(member: &Seen<'_>, who: &Names) -> Option<Problem> {
             closed(", and it failed in the same way lately, so its clients move only after a backoff")
         }
         PortFinding::Unanswered => {
-            Problem::new(Kind::ProbesFail, format!("{who} cannot be probed on a service port"))
+            Problem::new(ProblemKind::ProbesFail, format!("{who} cannot be probed on a service port"))
                 .because(&format!("{cause}, and no member has reached that port on any host"))
                 .with_remedy("allow the port between the members, and exempt the members from rate limits")
                 .with_remark("if HAProxy does not use the port, take it out of health.service_ports")
         }
-        PortFinding::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
-            .because(&cause)
-            .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}")),
+        PortFinding::Unconfirmed => {
+            Problem::new(ProblemKind::ProbesFail, format!("{who} may not accept clients"))
+                .because(&cause)
+                .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}"))
+        }
         PortFinding::Vetoed => {
-            Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
+            Problem::new(ProblemKind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)
                 .with_remedy(
                     "allow the service ports between the members, and exempt the members from rate limits",

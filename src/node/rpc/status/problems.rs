@@ -1,43 +1,43 @@
 //! Detects problems with the cluster and its members, and suggests remedies. `doctor` prints them too.
 
-use super::certificates::{expired_certificates, expiry};
-use super::members::Seen;
-use super::{View, declared, doubts, ports, unmanaged};
-use crate::report::text;
+use super::certificates::{expired_certificates, expiry_warning};
+use super::members::ObservedMember;
+use super::{StatusInputs, declared, doubts, ports, unmanaged};
+use crate::report::non_empty;
 use vipd_api::advice::{
     FEWER_SERVERS, NO_QUORUM, PROXIES_MAY_DIFFER, READ_ROWS, disk_remedy, held, lingering, too_old,
     two_haproxys, without_declared_parts,
 };
-use vipd_api::config_drift::{Difference, differences, differing_cas};
-use vipd_api::problem::{Kind, Names, per_member};
+use vipd_api::config_drift::{SettingDifference, differences, differing_cas};
+use vipd_api::problem::{NameList, ProblemKind, per_member};
 use vipd_api::proto::{self, Problem};
 use vipd_api::report::health;
 use vipd_api::{haproxy_cfg, relay, routes};
-use vipd_config::OnQuorumLoss;
+use vipd_config::QuorumLossPolicy;
 use vipd_engine::decide::timing::RESTART_WAIT;
-use vipd_engine::decide::{PortFinding, Staying};
-use vipd_model::route::Explanation;
-use vipd_model::{DiskProblem, Health, Name, Resource, truncate};
-use vipd_raft::DataLoss;
+use vipd_engine::decide::{PortFinding, StayingClients};
+use vipd_model::route::ErrorExplanation;
+use vipd_model::{DiskProblem, Health, Name, RouteResource, truncate};
+use vipd_raft::DataLossKind;
 use vipd_runtime::HostPort;
 use vipd_runtime::clock;
-use vipd_transport::tls::Credentials;
+use vipd_transport::tls::TlsCredentials;
 
 pub(super) const WAIT_FOR_EC2: &str = "wait for EC2, and do not stop or reboot a host until it works again";
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
     /// except the problems, the warnings and the state.
     pub(super) fn problems(
         &self,
         status: &proto::Status,
-        members: &[Seen<'_>],
+        members: &[ObservedMember<'_>],
         outage: Option<Problem>,
         of_members: Vec<Problem>,
     ) -> Vec<Problem> {
         let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_cluster(members)).collect();
         // A host outside the cluster does not know where the routes should lead.
-        if !self.is_outside() {
+        if !self.is_outside_cluster() {
             all.extend(self.routing_problems(status));
             all.extend(routes::out_of_sync(status));
         }
@@ -56,16 +56,21 @@ impl View<'_> {
             self.engine.raft().members().filter_map(|(_, m)| self.eni_of(&m.name)).collect();
         let enis: Vec<&str> =
             status.members.iter().map(|m| &m.eni).chain(&last).map(String::as_str).collect();
-        all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, self.config));
-        all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
+        all.extend(unmanaged::problems(
+            &self.unmanaged_routes.borrow(),
+            owner.as_deref(),
+            &enis,
+            self.config,
+        ));
+        all.extend(per_member(members, |m, who| refused_config(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
-        all.extend(per_member(members, other_ledger));
-        all.extend(per_member(members, |m, _| self.too_far(m)));
-        let ca = self.credentials.and_then(Credentials::ca_lifetime);
-        all.extend(per_member(members, |m, _| expiry(m, ca, status.set_up_by_init)));
+        all.extend(per_member(members, diverged_ledger));
+        all.extend(per_member(members, |m, _| self.slow_link(m)));
+        let ca = self.credentials.and_then(TlsCredentials::ca_lifetime);
+        all.extend(per_member(members, |m, _| expiry_warning(m, ca, status.set_up_by_init)));
         all.extend(differing_cas(&status.members));
         all.extend(haproxy_cfg::problems(&status.members));
-        all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
+        all.extend(self.engine.size_warning().map(|warning| Problem::new(ProblemKind::SmallGroup, warning)));
         // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
         all.extend(lingering(status));
@@ -74,30 +79,30 @@ impl View<'_> {
     }
 
     /// The problems with the members' health and service. The verdict about the clients follows from these (`harm.rs`).
-    pub(super) fn member_problems(&self, members: &[Seen<'_>]) -> Vec<Problem> {
-        let mut all = per_member(members, |m, who| self.trouble(m, who));
+    pub(super) fn member_problems(&self, members: &[ObservedMember<'_>]) -> Vec<Problem> {
+        let mut all = per_member(members, |m, who| self.worst_problem(m, who));
         all.extend(per_member(members, blind_check));
-        all.extend(per_member(members, blocked));
+        all.extend(per_member(members, first_blocker_problem));
         all.extend(per_member(members, ports::closed_port));
         all.extend(per_member(members, host_notice));
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
         all.extend(declared::warnings(members));
         all.extend(doubts::warnings(members));
-        all.extend(per_member(members, |m, _| self.sick_disk(m)));
+        all.extend(per_member(members, |m, _| self.disk_risk(m)));
         all
     }
 
     /// Explains why clients stay on a member that they should leave.
-    fn why_nothing_moves(&self, members: &[Seen<'_>]) -> Vec<Problem> {
-        let Some(why) = self.engine.nobody_may_own() else {
-            let all = self.engine.staying(self.now).into_iter();
-            return all.filter(|clients| !clients.has_own_problem).map(staying).collect();
+    fn why_nothing_moves(&self, members: &[ObservedMember<'_>]) -> Vec<Problem> {
+        let Some(why) = self.engine.why_nobody_may_own() else {
+            let all = self.engine.staying_clients(self.now).into_iter();
+            return all.filter(|clients| !clients.is_reported_elsewhere).map(held_move_problem).collect();
         };
         let summary = "no member is allowed to own the VIP, so the routes stay as they are";
-        let problem = Problem::new(Kind::NoEligibleOwner, summary);
+        let problem = Problem::new(ProblemKind::NoEligibleOwner, summary);
         // The problems of the members list each one's reason.
-        let me = members.iter().find(|member| member.agreed.name == self.config.member);
+        let me = members.iter().find(|member| member.description.name == self.config.member);
         match me.and_then(|me| me.aws.interface_problem.as_ref()) {
             Some(own) => vec![problem.because_of(own)],
             None => vec![problem.because(&why)],
@@ -105,68 +110,70 @@ impl View<'_> {
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
-    fn why_outside_cluster(&self, members: &[Seen<'_>]) -> Option<Problem> {
+    fn why_outside_cluster(&self, members: &[ObservedMember<'_>]) -> Option<Problem> {
         let me = &self.config.member;
-        if let Some(at) = self.engine.raft().removed {
+        if let Some(at) = self.engine.raft().removal_index {
             let summary =
                 format!("the cluster has removed {me} (log entry {at}), so it neither votes nor owns");
             let remedy = "stop vipd here: systemctl disable --now vipd";
-            return Some(Problem::new(Kind::Removed, summary).of_members([me]).with_remedy(remedy));
+            return Some(Problem::new(ProblemKind::Removed, summary).of_members([me]).with_remedy(remedy));
         }
-        if self.is_outside() {
-            return Some(self.outside().of_members([me]));
+        if self.is_outside_cluster() {
+            return Some(self.not_a_member().of_members([me]));
         }
         (!self.has_quorum()).then(|| self.no_quorum(members))
     }
 
     /// Builds the problem for a host that is not a member yet, with instructions for adding it.
-    fn outside(&self) -> Problem {
-        if !self.not_taken_in.is_empty() {
-            let summary = format!("{}; until then this host is not a member", self.not_taken_in);
-            return Problem::new(Kind::NotAMember, summary);
+    fn not_a_member(&self) -> Problem {
+        if !self.join_refusal.is_empty() {
+            let summary = format!("{}; until then this host is not a member", self.join_refusal);
+            return Problem::new(ProblemKind::NotAMember, summary);
         }
         let me = &self.config.member;
         let summary = format!("{me} is not a member of the cluster yet, and no owner has answered it");
-        Problem::new(Kind::NotAMember, summary)
+        Problem::new(ProblemKind::NotAMember, summary)
             .with_remedy("run vipctl status on another member, to see whether the cluster has an owner")
             .with_remark(format!("if it has, vipctl member add {me} --peer HOST:PORT there adds this host"))
     }
 
-    fn no_quorum(&self, members: &[Seen<'_>]) -> Problem {
+    fn no_quorum(&self, members: &[ObservedMember<'_>]) -> Problem {
         let names = |are_reporting: bool| {
-            members.iter().map(|m| &m.name).filter(move |name| self.reports(name) == are_reporting)
+            members.iter().map(|m| &m.name).filter(move |name| self.is_reporting(name) == are_reporting)
         };
         let result = match self.config.policy.on_quorum_loss {
-            OnQuorumLoss::Hold => NO_QUORUM,
-            OnQuorumLoss::Release => {
+            QuorumLossPolicy::Hold => NO_QUORUM,
+            QuorumLossPolicy::Release => {
                 "no majority: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
-        let has_expired = |m: &&Seen<'_>| m.certificate().is_some_and(|of| of.until <= clock::wall());
+        let has_expired =
+            |m: &&ObservedMember<'_>| m.certificate().is_some_and(|of| of.until <= clock::wall());
         let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
         let is_valid = |name: &Name| !expired.iter().any(|expired| *expired == name.as_str());
         if !expired.is_empty() && (!is_valid(&self.config.member) || !self.engine.is_majority(is_valid)) {
-            return expired_certificates(result, &Names::of(&expired))
+            return expired_certificates(result, &NameList::of(&expired))
                 .of_members(members.iter().map(|m| &m.name));
         }
-        if let Some(problem) = self.without_data(result) {
+        if let Some(problem) = self.majority_data_loss(result) {
             return problem;
         }
-        if self.engine.is_majority(|name| self.reports(name.as_str())) {
-            let running = format!("{result}; a majority is running ({})", Names::of(names(true)));
-            let problem = match members.iter().find_map(|m| self.delay(m)) {
-                Some(delay) => Problem::new(Kind::NoQuorum, format!("{running}, but {}", delay.summary))
-                    .with_remedy(delay.remedy),
-                None => {
-                    Problem::new(Kind::NoQuorum, running).with_remedy("vipctl doctor says what is in the way")
+        if self.engine.is_majority(|name| self.is_reporting(name.as_str())) {
+            let running = format!("{result}; a majority is running ({})", NameList::of(names(true)));
+            let problem = match members.iter().find_map(|m| self.latency_problem(m)) {
+                Some(delay) => {
+                    Problem::new(ProblemKind::NoQuorum, format!("{running}, but {}", delay.summary))
+                        .with_remedy(delay.remedy)
                 }
+                None => Problem::new(ProblemKind::NoQuorum, running)
+                    .with_remedy("vipctl doctor says what is in the way"),
             };
             return problem.with_remark("keep this cluster, because its members are running");
         }
-        let silent = Names::of(names(false));
+        let silent = NameList::of(names(false));
         let summary = format!("{result}; {silent} {} not answer", silent.pick("does", "do"));
         let port = self.config.peer_listen.port();
-        Problem::new(Kind::NoQuorum, summary)
+        Problem::new(ProblemKind::NoQuorum, summary)
             .of_members(names(false))
             .with_remedy(format!("start vipd on {silent}"))
             .with_remark(format!("if vipd runs there, check TCP {port} between the members"))
@@ -174,12 +181,12 @@ impl View<'_> {
     }
 
     /// Returns a problem if so many members run with an empty data directory that the others can never form a majority.
-    fn without_data(&self, result: &str) -> Option<Problem> {
+    fn majority_data_loss(&self, result: &str) -> Option<Problem> {
         if self.engine.is_majority(|name| !self.is_emptied(name.as_str())) {
             return None;
         }
         let emptied = self.lost_data.keys().filter(|name| self.is_emptied(name.as_str()));
-        let names = Names::of(emptied.clone());
+        let names = NameList::of(emptied.clone());
         let summary = format!(
             "{result}; {names} {} lost {} data",
             names.pick("has", "have"),
@@ -190,19 +197,20 @@ impl View<'_> {
              \"A majority is lost for good\"",
             self.config.member
         );
-        Some(Problem::new(Kind::NoQuorum, summary).of_members(emptied).with_remedy(remedy))
+        Some(Problem::new(ProblemKind::NoQuorum, summary).of_members(emptied).with_remedy(remedy))
     }
 
     fn is_emptied(&self, member: &str) -> bool {
-        let is_it = |(name, loss): (&Name, &DataLoss)| name.as_str() == member && *loss == DataLoss::Emptied;
-        self.lost_data.iter().any(is_it) && !self.reports(member)
+        let is_it =
+            |(name, loss): (&Name, &DataLossKind)| name.as_str() == member && *loss == DataLossKind::Emptied;
+        self.lost_data.iter().any(is_it) && !self.is_reporting(member)
     }
 
     /// Returns the most serious problem of member `m`, with its remedy.
-    fn trouble(&self, m: &Seen<'_>, who: &Names) -> Option<Problem> {
+    fn worst_problem(&self, m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
         let may_not_own = || {
             let problem = Problem::new(
-                Kind::NotEligible,
+                ProblemKind::NotEligible,
                 format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
             )
             .because_of(&m.ineligibility());
@@ -213,30 +221,31 @@ impl View<'_> {
         };
         if !m.is_reachable {
             return match self.wrong_address(m) {
-                _ if self.is_outside() => None,
-                _ if self.engine.is_awaited(&m.agreed.name) => Some(restarting(who)),
+                _ if self.is_outside_cluster() => None,
+                _ if self.engine.is_restart_awaited(&m.description.name) => Some(restarting(who)),
                 Some(problem) => Some(problem),
-                None if !self.reports(&m.name) => Some(self.silence(m, who)),
+                None if !self.is_reporting(&m.name) => Some(self.silence_problem(m, who)),
                 None if m.peer.ineligible.is_some() => Some(may_not_own()),
                 None => Some(self.not_acknowledging(m)),
             };
         }
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
         if !matches!(m.health, Health::Healthy | Health::NotChecked)
-            && !m.agreed.witness
+            && !m.description.witness
             && m.peer.port_finding != Some(PortFinding::Unreachable)
         {
             return Some(not_healthy(m, who));
         }
-        if m.peer.ineligible.is_some() && !m.agreed.witness {
+        if m.peer.ineligible.is_some() && !m.description.witness {
             return Some(may_not_own());
         }
-        if let Some(error) = &m.aws.cut_off {
+        if let Some(error) = &m.aws.ec2_problem {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
-            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of(error));
+            return Some(Problem::new(ProblemKind::Ec2Unreachable, summary).because_of(error));
         }
         if let Some(error) = &m.aws.failure {
-            let problem = Problem::new(Kind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
+            let problem =
+                Problem::new(ProblemKind::Ec2Unreachable, format!("EC2 answers {who} only with errors"));
             return Some(problem.with_remedy(WAIT_FOR_EC2).because_of(error));
         }
         let denials = self.denials_that_matter(m);
@@ -245,14 +254,17 @@ impl View<'_> {
         let summary = format!(
             "{who} {} a permission for {}, so {} the last choice as the owner",
             who.pick("lacks", "lack"),
-            Names::of(&tables),
+            NameList::of(&tables),
             who.pick("it is", "they are")
         );
-        Some(Problem::new(Kind::PermissionDenied, summary).because_of(error).of_resources(tables))
+        Some(Problem::new(ProblemKind::PermissionDenied, summary).because_of(error).of_resources(tables))
     }
 
     /// Leaves out a table that has lost its tag, because a standby learns of that only with its next read.
-    fn denials_that_matter<'m>(&self, m: &'m Seen<'_>) -> Vec<(&'m Resource, &'m Explanation)> {
+    fn denials_that_matter<'m>(
+        &self,
+        m: &'m ObservedMember<'_>,
+    ) -> Vec<(&'m RouteResource, &'m ErrorExplanation)> {
         let mut denials = Vec::from_iter(m.aws.denials.iter().map(|(resource, (why, _))| (resource, why)));
         if !denials.is_empty()
             && self.engine.observed().is_some()
@@ -260,16 +272,16 @@ impl View<'_> {
         {
             let managed = self.engine.managed_tables();
             denials.retain(
-                |(resource, _)| !matches!(resource, Resource::Table(table) if !managed.contains(table)),
+                |(resource, _)| !matches!(resource, RouteResource::Table(table) if !managed.contains(table)),
             );
         }
         denials
     }
 
-    fn silence(&self, m: &Seen<'_>, who: &Names) -> Problem {
+    fn silence_problem(&self, m: &ObservedMember<'_>, who: &NameList) -> Problem {
         if self.is_emptied(&m.name) {
             let summary = format!("{who} {} with an empty data directory", who.pick("runs", "run"));
-            return Problem::new(Kind::Silent, summary)
+            return Problem::new(ProblemKind::Silent, summary)
                 .with_remedy("wait: an emptied member joins by itself if the others have a majority");
         }
         let since = match m.silent_for {
@@ -277,7 +289,7 @@ impl View<'_> {
             None => format!("no report since vipd started on {}", self.config.member),
         };
         let summary = format!("{who} {} not answer: {since}", who.pick("does", "do"));
-        let problem = Problem::new(Kind::Silent, summary);
+        let problem = Problem::new(ProblemKind::Silent, summary);
         if !self.has_quorum() {
             // Do not advise replacing the silent host, because a replaced host loses its vote. We have no quorum, so
             // the fault may be on our side: the local member may be cut off.
@@ -302,10 +314,10 @@ impl View<'_> {
 
     /// Builds the problem for a member that sends reports but does not acknowledge the leader's messages. The problem
     /// includes the most likely cause.
-    fn not_acknowledging(&self, m: &Seen<'_>) -> Problem {
+    fn not_acknowledging(&self, m: &ObservedMember<'_>) -> Problem {
         // A measured round trip means that `m` answers our reports, so its peer port is open.
-        let (cause, remedy) = match (m.wire.round_trip_ms, self.delay(m)) {
-            (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.agreed.peer)),
+        let (cause, remedy) = match (m.wire.round_trip_ms, self.latency_problem(m)) {
+            (None, _) => ("its peer port does not answer".to_owned(), open_port_remedy(&m.description.peer)),
             (Some(_), Some(delay)) => (delay.summary, delay.remedy),
             (Some(round_trip), None) => (
                 format!("its peer port answers within {round_trip:.0} ms"),
@@ -317,35 +329,35 @@ impl View<'_> {
             "{} reports, but acknowledges nothing that the owner sends, so it does not count for the majority; {cause}",
             m.name
         );
-        Problem::new(Kind::NotAcknowledging, summary).with_remedy(remedy)
+        Problem::new(ProblemKind::NotAcknowledging, summary).with_remedy(remedy)
     }
 
     /// Returns the disk problem that `m` has reported, if any. Returns `None` if `m` has stopped sending reports,
     /// because its last report is stale.
-    fn disk_problem(&self, m: &Seen<'_>) -> Option<DiskProblem> {
-        if self.reports(&m.name) { m.peer.disk } else { None }
+    fn disk_problem(&self, m: &ObservedMember<'_>) -> Option<DiskProblem> {
+        if self.is_reporting(&m.name) { m.peer.disk_problem } else { None }
     }
 
-    fn sick_disk(&self, m: &Seen<'_>) -> Option<Problem> {
+    fn disk_risk(&self, m: &ObservedMember<'_>) -> Option<Problem> {
         let problem = self.disk_problem(m)?;
         let summary = format!("{} endangers the next failover: {problem}", m.name);
-        Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(problem)))
+        Some(Problem::new(ProblemKind::Disk, summary).with_remedy(disk_remedy(problem)))
     }
 
     /// Reports a slow disk or network link that delays the votes and acknowledgements of `m`. Ignores a full disk,
     /// because it causes no delay.
-    fn delay(&self, m: &Seen<'_>) -> Option<Problem> {
+    fn latency_problem(&self, m: &ObservedMember<'_>) -> Option<Problem> {
         let Some(disk) = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))
         else {
-            return self.too_far(m);
+            return self.slow_link(m);
         };
         let summary = format!("{} answers late, because {disk}", m.name);
-        Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(disk)))
+        Some(Problem::new(ProblemKind::Disk, summary).with_remedy(disk_remedy(disk)))
     }
 
     /// Returns a problem if the round-trip time to `m` is at least `round_trip_limit`. Acknowledgements from `m` then
     /// arrive too late to count towards the local member's quorum.
-    fn too_far(&self, m: &Seen<'_>) -> Option<Problem> {
+    fn slow_link(&self, m: &ObservedMember<'_>) -> Option<Problem> {
         let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
         let round_trip = m.wire.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;
         let summary = format!(
@@ -353,30 +365,31 @@ impl View<'_> {
             self.config.member, m.name
         );
         let remedy = "repair the network, or raise the maximum of raft.election_ms to three round trips";
-        Some(Problem::new(Kind::SlowLink, summary).with_remedy(remedy))
+        Some(Problem::new(ProblemKind::SlowLink, summary).with_remedy(remedy))
     }
 }
 
-fn staying(Staying { on, resources, why, .. }: Staying) -> Problem {
-    let ids = Names::of(&resources);
+fn held_move_problem(StayingClients { member: on, resources, why, .. }: StayingClients) -> Problem {
+    let ids = NameList::of(&resources);
     let subject = if resources.is_empty() { "the VIP".to_owned() } else { ids.to_string() };
     let summary = format!("{subject} {} on {on}", ids.pick("stays", "stay"));
-    Problem::new(Kind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
+    Problem::new(ProblemKind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
 }
 
-fn restarting(who: &Names) -> Problem {
+fn restarting(who: &NameList) -> Problem {
     let remedy =
         format!("wait: the clients stay, unless vipd is not back within {} s", RESTART_WAIT.as_secs());
-    Problem::new(Kind::Silent, format!("vipd restarts on {who}")).with_remedy(remedy)
+    Problem::new(ProblemKind::Silent, format!("vipd restarts on {who}")).with_remedy(remedy)
 }
 
-pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
+pub(super) fn not_healthy(m: &ObservedMember<'_>, who: &NameList) -> Problem {
     let problem = if m.health.is_unhealthy() {
-        Problem::new(Kind::Unhealthy, format!("{who} {} unhealthy", who.pick("is", "are")))
+        Problem::new(ProblemKind::Unhealthy, format!("{who} {} unhealthy", who.pick("is", "are")))
     } else {
-        Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown"))
+        Problem::new(ProblemKind::HealthUnknown, format!("the health of {who} is unknown"))
     };
-    let has_lost_comparison = m.peer.serves_some && m.peer.refused.is_empty() && m.haproxy.why_down.is_some();
+    let has_lost_comparison =
+        m.peer.serves_some && m.peer.refused_vips.is_empty() && m.haproxy.why_down.is_some();
     let problem = problem.because(health(&m.health).1);
     // Only a dead or frozen HAProxy is sure to be a fault of that one host.
     let is_lost = m.health.is_unhealthy() && m.peer.failure_spread.is_zero();
@@ -384,13 +397,13 @@ pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
         problem
             .with_remedy("set health.haproxy_socket to the path of a `stats socket` line in haproxy.cfg")
             .with_remark("the service ports still answer, so HAProxy probably runs")
-    } else if m.haproxy.is_blamed && is_lost {
+    } else if m.haproxy.has_failing_check && is_lost {
         problem.with_remedy("systemctl restart haproxy there")
-    } else if m.haproxy.is_blamed && matches!(m.health, Health::Absent(_)) {
+    } else if m.haproxy.has_failing_check && matches!(m.health, Health::Absent(_)) {
         problem
             .with_remedy("systemctl start haproxy there")
             .with_remark("if HAProxy runs already, check health.haproxy_socket")
-    } else if m.haproxy.is_blamed {
+    } else if m.haproxy.has_failing_check {
         problem
             .with_remedy("systemctl status haproxy there")
             .with_remark("if HAProxy works, check the settings of [health]")
@@ -403,17 +416,17 @@ pub(super) fn not_healthy(m: &Seen<'_>, who: &Names) -> Problem {
     }
 }
 
-fn other_ledger(m: &Seen<'_>, who: &Names) -> Option<Problem> {
-    let why = text(&m.wire.ledger_problem)?;
+fn diverged_ledger(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
+    let why = non_empty(&m.wire.ledger_problem)?;
     let summary = format!("the ledger of {who} differs from the owner's, and cannot be rebuilt");
     let remedy = "repair its disk, if that is the cause. Otherwise: RUNBOOK.md, \"Empty a data directory\"";
-    Some(Problem::new(Kind::LedgerDiffers, summary).because(&why).with_remedy(remedy))
+    Some(Problem::new(ProblemKind::LedgerDiffers, summary).because(&why).with_remedy(remedy))
 }
 
-fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn blind_check(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let why = m.haproxy.blind_check.as_ref()?;
-    (m.is_reachable && !m.agreed.witness).then(|| {
-        Problem::new(Kind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
+    (m.is_reachable && !m.description.witness).then(|| {
+        Problem::new(ProblemKind::CheckBlind, format!("a health check on {who} cannot look at HAProxy"))
             .because(why)
             .with_remedy(if m.requests.statistics_too_large {
                 FEWER_SERVERS
@@ -426,7 +439,7 @@ fn blind_check(m: &Seen<'_>, who: &Names) -> Option<Problem> {
 }
 
 /// Returns the remedy for a peer port that the leader cannot reach.
-pub(super) fn open_port(peer: &str) -> String {
+pub(super) fn open_port_remedy(peer: &str) -> String {
     let target = HostPort::parse(peer)
         .map_or_else(|| peer.to_owned(), |HostPort { host, port }| format!("{host} {port}"));
     format!(
@@ -437,44 +450,44 @@ pub(super) fn open_port(peer: &str) -> String {
 /// One problem for each setting that is not the same on every member.
 fn differing_settings(status: &proto::Status) -> Vec<Problem> {
     let all = differences(&status.members);
-    let problem = |of_setting: &[Difference]| {
+    let problem = |of_setting: &[SettingDifference]| {
         let values: Vec<String> = of_setting.iter().map(ToString::to_string).collect();
         Some(
-            Problem::new(Kind::SettingsDiffer, values.join("; "))
+            Problem::new(ProblemKind::SettingsDiffer, values.join("; "))
                 .with_remedy(of_setting.first()?.remedy(status.set_up_by_init)),
         )
     };
     all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
 }
 
-fn refused_file(m: &Seen<'_>, who: &Names, is_set_up_by_init: bool) -> Option<Problem> {
+fn refused_config(m: &ObservedMember<'_>, who: &NameList, is_set_up_by_init: bool) -> Option<Problem> {
     let remedy = if is_set_up_by_init {
         "undo any edit on that host, then systemctl reload vipd there"
     } else {
         "correct the file there, then systemctl reload vipd"
     };
-    let why = text(&m.wire.config_refused)?;
+    let why = non_empty(&m.wire.config_refused)?;
     let summary = format!("{who} {} old configuration", who.pick("keeps its", "keep their"));
-    Some(Problem::new(Kind::ConfigRefused, summary).because(&why).with_remedy(remedy))
+    Some(Problem::new(ProblemKind::ConfigRefused, summary).because(&why).with_remedy(remedy))
 }
 
-fn needs_restart(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn needs_restart(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     (!m.wire.restart_for.is_empty()).then(|| {
         let keys = truncate(&m.wire.restart_for.join(", "));
         Problem::new(
-            Kind::RestartNeeded,
+            ProblemKind::RestartNeeded,
             format!("{who} {} a restart to apply {keys}", who.pick("needs", "need")),
         )
         .with_remedy("systemctl restart vipd there, on the owner last")
     })
 }
 
-fn second_haproxy(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn second_haproxy(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let processes = m.haproxy.two_processes?;
     m.is_reachable.then(|| two_haproxys(processes, who))
 }
 
-fn host_notice(member: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn host_notice(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     if !member.is_reachable {
         return None;
     }
@@ -489,31 +502,31 @@ fn host_notice(member: &Seen<'_>, who: &Names) -> Option<Problem> {
     };
     let summary = format!("{who} {} a notice from AWS, {consequence}", who.pick("has", "have"));
     Some(
-        Problem::new(Kind::HostNotice, summary)
+        Problem::new(ProblemKind::HostNotice, summary)
             .because(&notice.to_string())
             .with_remedy("keep the other members running until the host is back or replaced"),
     )
 }
 
-fn blocked(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn first_blocker_problem(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let blocker = m.wire.blockers.first()?;
     (m.may_serve() && !m.requests.serves_nobody).then(|| blocker_problem(blocker, who))
 }
 
-pub(super) fn blocker_problem(blocker: &proto::Blocker, who: &Names) -> Problem {
+pub(super) fn blocker_problem(blocker: &proto::Blocker, who: &NameList) -> Problem {
     let summary = format!("clients would get no answer from {who}");
-    Problem::new(Kind::CannotAnswer, summary).because(&blocker.reason).with_remedy(&blocker.remedy)
+    Problem::new(ProblemKind::CannotAnswer, summary).because(&blocker.reason).with_remedy(&blocker.remedy)
 }
 
 /// Reports an HAProxy that passes its health checks, but is too busy to accept clients or has all its proxies down.
-fn limited_haproxy(m: &Seen<'_>, who: &Names) -> Option<Problem> {
+fn limited_haproxy(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     if !m.may_serve() {
         None
     } else if m.requests.serves_nobody {
         Some(cannot_serve(m, who))
-    } else if let Some(limit) = &m.haproxy.busy {
+    } else if let Some(limit) = &m.haproxy.reached_limit {
         let problem =
-            Problem::new(Kind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
+            Problem::new(ProblemKind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
         let problem = problem.because(limit).with_remedy("raise the limit in haproxy.cfg");
         Some(problem.with_remark(
             "vipd moves no client for that, because the same clients could fill the next HAProxy",
@@ -523,8 +536,8 @@ fn limited_haproxy(m: &Seen<'_>, who: &Names) -> Option<Problem> {
     }
 }
 
-fn cannot_serve(m: &Seen<'_>, who: &Names) -> Problem {
-    Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
+fn cannot_serve(m: &ObservedMember<'_>, who: &NameList) -> Problem {
+    Problem::new(ProblemKind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
         .because(m.haproxy.why_down.as_deref().unwrap_or_default())
         .with_remedy("check the application, or enable the frontends")
         .with_remark("if that state is intended, set health.haproxy_serving = false")

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use super::View;
+use super::StatusInputs;
 use vipd_api::errors;
-use vipd_api::problem::{Kind, per_resource};
+use vipd_api::problem::{ProblemKind, per_resource};
 use vipd_api::proto::{self, Problem};
 use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
-use vipd_model::route::{Destination, Explanation};
-use vipd_model::{AllocationId, Name, Observed, RouteKey, Vip, millis};
+use vipd_model::route::{ErrorExplanation, RouteDestination};
+use vipd_model::{AllocationId, Name, ObservedRoute, RouteKey, Vip, millis};
 use vipd_runtime::clock;
 
 /// How long a move may leave a route out of sync. The alerts about routes wait as long.
-const MOVE_PATIENCE: Duration = Duration::from_secs(30);
+const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
-    pub(super) fn vips(&self) -> Vec<proto::VipRoutes> {
+    pub(super) fn vip_routes(&self) -> Vec<proto::VipRoutes> {
         let (owner, tables) =
             (self.engine.ledger().owner().map(ToString::to_string), self.engine.managed_tables());
         let overlay = |vip: &Vip| proto::VipRoutes {
@@ -52,9 +52,9 @@ impl View<'_> {
         let (observed, ledger) = (self.engine.observed(), self.engine.ledger());
         let is_absent = observed.is_some_and(|observed| observed.is_absent(key));
         let (state, target) = match observed.and_then(|observed| observed.routes.get(key)) {
-            Some(Observed::Active(eni)) => (RouteState::Active, eni.as_ref()),
-            Some(Observed::Blackhole(eni)) => (RouteState::Blackhole, eni.as_ref()),
-            Some(Observed::Missing) => (RouteState::Missing, None),
+            Some(ObservedRoute::Active(eni)) => (RouteState::Active, eni.as_ref()),
+            Some(ObservedRoute::Blackhole(eni)) => (RouteState::Blackhole, eni.as_ref()),
+            Some(ObservedRoute::Missing) => (RouteState::Missing, None),
             None if is_absent => (RouteState::Missing, None),
             None => (RouteState::Unknown, None),
         };
@@ -82,10 +82,10 @@ impl View<'_> {
             error_parts: errors::parts(error.as_ref()),
             member: assignee.map(ToString::to_string),
             zone: table.and_then(|table| ledger.assignment.zones.get(table)).map(ToString::to_string),
-            crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
+            crosses_zones: table.and_then(|table| self.engine.why_traffic_crosses_zones(table)),
             private_ip: None,
             is_absent,
-            is_overdue: !in_sync && self.has_had_its_time(key),
+            is_overdue: !in_sync && self.is_overdue(key),
             // The owner reads the routes again within moments of a move.
             outdated_read_ms: if self.engine.is_owner() {
                 None
@@ -95,9 +95,9 @@ impl View<'_> {
         }
     }
 
-    /// A move has [`MOVE_PATIENCE`], also if several owners try it in turn. Without a move, vipd corrects a route at once, unless
+    /// A move has [`MOVE_GRACE_PERIOD`], also if several owners try it in turn. Without a move, vipd corrects a route at once, unless
     /// EC2 refuses.
-    fn has_had_its_time(&self, key: &RouteKey) -> bool {
+    fn is_overdue(&self, key: &RouteKey) -> bool {
         let ledger = self.engine.ledger();
         // While a table is absent, every move ends out of sync, so the earlier ones say nothing about this route.
         let is_table_absent = self.engine.observed().is_some_and(|observed| !observed.absent.is_empty());
@@ -106,17 +106,17 @@ impl View<'_> {
         let is_reassigned = ledger.assignment.unconfirmed.contains_key(&key.resource());
         let reassigned = ledger.assignment.history.back().filter(|_| is_reassigned).map(|entry| entry.at);
         match reassigned.max(first_try) {
-            Some(at) => clock::wall().0.abs_diff(at.0) >= millis(MOVE_PATIENCE),
+            Some(at) => clock::wall().0.abs_diff(at.0) >= millis(MOVE_GRACE_PERIOD),
             None => self.engine.route_error(key).is_some(),
         }
     }
 
-    fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<Explanation> {
+    fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<ErrorExplanation> {
         if let Some(error) = self.engine.route_error(key).or(self.engine.read_error_of(key)) {
             return Some(error.clone());
         }
         if let Some(member) = self.engine.pending_assignee(key) {
-            return Some(Explanation::of_text(format!(
+            return Some(ErrorExplanation::of_text(format!(
                 "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
             )));
         }
@@ -126,16 +126,16 @@ impl View<'_> {
             ("route table", "aws.route_tables")
         };
         let reason = format!("the {what} does not exist in this region and account");
-        is_absent.then(|| Explanation::new(reason, format!("correct {setting} or aws.region")))
+        is_absent.then(|| ErrorExplanation::new(reason, format!("correct {setting} or aws.region")))
     }
 
     /// Returns the destination that would route `key` to `member`. The ENI comes from the member's newest report.
-    fn destination(&self, key: &RouteKey, member: &Name) -> Option<Destination> {
+    fn destination(&self, key: &RouteKey, member: &Name) -> Option<RouteDestination> {
         let private_ip = match key {
             RouteKey::Overlay { .. } => None,
             RouteKey::Elastic { allocation } => Some(self.engine.private_ip(member, allocation)?),
         };
-        Some(Destination { eni: self.eni_of(member)?.parse().ok()?, private_ip })
+        Some(RouteDestination { eni: self.eni_of(member)?.parse().ok()?, private_ip })
     }
 
     /// Returns the problems that prevent vipd from managing the routes as configured.
@@ -143,7 +143,7 @@ impl View<'_> {
         let mut all = Vec::new();
         all.extend(self.engine.zone_error().map(|error| {
             let summary = "the zones of the route tables cannot be read, so a table without a known one points to the owner";
-            Problem::new(Kind::ZonesUnreadable, summary).because_of(error)
+            Problem::new(ProblemKind::ZonesUnreadable, summary).because_of(error)
         }));
         all.extend(no_routes(status).map(|problem| match self.engine.read_error() {
             Some(error) => problem.because_of(error),
@@ -158,7 +158,7 @@ impl View<'_> {
             let summary = format!(
                 "{subject} was changed by someone else {times} times within a minute, so vipd corrects it less and less often"
             );
-            Some(Problem::new(Kind::RouteContended, summary).with_remedy(format!(
+            Some(Problem::new(ProblemKind::RouteContended, summary).with_remedy(format!(
                 "ask CloudTrail who does that: aws cloudtrail lookup-events --start-time $(date -ud '-20 min' \
                  +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue={action} --query \
                  \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\""

@@ -1,31 +1,31 @@
 //! Completes the engine's report with what only the node knows: the member's file, its certificate, its place in the
 //! cluster and the figures of its service. No decision reads these fields, so they stay text.
 
-use super::View;
-use crate::report::{self, texts};
+use super::StatusInputs;
+use crate::report::{self, to_strings};
 use vipd_api::config_drift::health_settings;
 use vipd_api::proto;
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::Role;
+use vipd_engine::decide::RaftRole;
 use vipd_model::{Name, millis};
 use vipd_runtime::clock;
-use vipd_transport::tls::Credentials;
+use vipd_transport::tls::TlsCredentials;
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// The message that this member sends about itself.
-    pub fn me(&self) -> proto::Member {
+    pub fn own_report(&self) -> proto::Member {
         let config = self.config;
         let raft = self.engine.raft();
-        let certificate = self.credentials.map(Credentials::lifetime);
+        let certificate = self.credentials.map(TlsCredentials::lifetime);
         let table_zones = (config.aws.table_zones.iter())
             .map(|(table, zone)| format!("{table} = {}", zone.as_ref().map_or("none", Name::as_str)));
         let mut own = self.engine.report(self.now);
-        own.peer.quarantined = self.quarantined;
+        own.peer.is_quarantined = self.is_quarantined;
         let me = proto::Member {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role: self.role().into(),
-            voter: raft.is_voter(&config.member) && raft.removed.is_none(),
+            voter: raft.is_voter(&config.member) && raft.removal_index.is_none(),
             drained: self.is_drained(&config.member),
             reachable: true,
             not_in_service: Some(self.not_in_service().unwrap_or_default()),
@@ -33,11 +33,11 @@ impl View<'_> {
             blockers: self.blockers.borrow().clone(),
             haproxy_cfg: self.haproxy_cfg.borrow().clone(),
             second_hosts: self.second_hosts(),
-            unresolved: texts(&self.unresolved),
+            unresolved: to_strings(&self.unresolved_names),
 
-            config_refused: self.refused.unwrap_or_default().to_owned(),
-            restart_for: texts(self.restart),
-            configured_vips: texts(&config.vip.addresses),
+            config_refused: self.config_error.unwrap_or_default().to_owned(),
+            restart_for: to_strings(self.keys_needing_restart),
+            configured_vips: to_strings(&config.vip.addresses),
             configured_tables: self.configured_tables(),
             configured_table_zones: table_zones.collect(),
             configured_health: health_settings(config),
@@ -51,11 +51,11 @@ impl View<'_> {
             certificate_expires: certificate.map(|of| of.until.rfc3339()),
             certificate_days: certificate.map(|of| of.seconds_left(clock::wall()).div_euclid(86_400)),
             certificate_from: certificate.map(|of| of.from.rfc3339()),
-            certificate_serial: self.credentials.map_or_default(Credentials::serial),
-            trusted_cas: self.credentials.map_or_default(Credentials::trusted_cas),
-            revocation_digest: self.credentials.map_or_default(Credentials::lists_digest),
+            certificate_serial: self.credentials.map_or_default(TlsCredentials::serial),
+            trusted_cas: self.credentials.map_or_default(TlsCredentials::trusted_cas),
+            revocation_digest: self.credentials.map_or_default(TlsCredentials::lists_digest),
             unverified_list: self.unverified_list(),
-            too_many_lists: self.credentials.is_some_and(Credentials::keeps_too_many_lists),
+            too_many_lists: self.credentials.is_some_and(TlsCredentials::keeps_too_many_lists),
             ..report::write(&own)
         };
         match &*self.counts.borrow() {
@@ -67,11 +67,11 @@ impl View<'_> {
     fn role(&self) -> MemberRole {
         let raft = self.engine.raft();
         match raft.role {
-            _ if raft.removed.is_some() => MemberRole::Removed,
-            Role::Leader => MemberRole::Leader,
-            Role::Candidate => MemberRole::Candidate,
-            Role::Follower if raft.is_voter(&self.config.member) => MemberRole::Follower,
-            Role::Follower | Role::Learner => MemberRole::Learner,
+            _ if raft.removal_index.is_some() => MemberRole::Removed,
+            RaftRole::Leader => MemberRole::Leader,
+            RaftRole::Candidate => MemberRole::Candidate,
+            RaftRole::Follower if raft.is_voter(&self.config.member) => MemberRole::Follower,
+            RaftRole::Follower | RaftRole::Learner => MemberRole::Learner,
         }
     }
 

@@ -1,21 +1,21 @@
 //! Determines where each route leads, and what its clients get there.
 
-use super::View;
-use super::clients::{JudgedRoute, Target};
+use super::StatusInputs;
+use super::clients::{JudgedRoute, JudgedRouteTarget};
 use super::doubts::is_in_doubt;
 use super::harm;
-use super::members::Seen;
+use super::members::ObservedMember;
 use vipd_api::proto;
 use vipd_api::routes::{is_leftover, key};
 use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
-use vipd_engine::decide::{Members, Reception, Role};
+use vipd_engine::decide::{ClientReception, MemberStates, RaftRole};
 use vipd_model::{Name, RouteKey};
 
-impl View<'_> {
+impl StatusInputs<'_> {
     pub(super) fn judge_routes<'a>(
         &self,
-        members: &'a [Seen<'a>],
+        members: &'a [ObservedMember<'a>],
         vips: &'a [proto::VipRoutes],
         problems: &[proto::Problem],
     ) -> Vec<JudgedRoute<'a>> {
@@ -24,14 +24,17 @@ impl View<'_> {
         for vip in vips {
             for route in vip.routes.iter().filter(|route| !is_leftover(vip, route)) {
                 let target = match self.target(&states, members, vip, route) {
-                    Target::Member(member, reception @ (Reception::Served | Reception::Unknown)) => {
-                        match harm::worst(problems, member, vip) {
-                            Some(harm) => Target::Harmed(member, Box::new(harm)),
-                            None if self.is_contended(vip, route) => Target::Contended,
-                            None if is_in_doubt(member) => Target::Member(member, Reception::Unknown),
-                            None => Target::Member(member, reception),
+                    JudgedRouteTarget::Member(
+                        member,
+                        reception @ (ClientReception::Served | ClientReception::Unknown),
+                    ) => match harm::worst_impact(problems, member, vip) {
+                        Some(harm) => JudgedRouteTarget::ImpairedMember(member, Box::new(harm)),
+                        None if self.is_contended(vip, route) => JudgedRouteTarget::Contended,
+                        None if is_in_doubt(member) => {
+                            JudgedRouteTarget::Member(member, ClientReception::Unknown)
                         }
-                    }
+                        None => JudgedRouteTarget::Member(member, reception),
+                    },
                     target => target,
                 };
                 judged.push(JudgedRoute { vip, route, verdict: verdict(&states, &target), target });
@@ -48,14 +51,14 @@ impl View<'_> {
     /// a move it relies on what the owner has written to the ledger.
     fn target<'a>(
         &self,
-        states: &Members<'_>,
-        members: &'a [Seen<'a>],
+        states: &MemberStates<'_>,
+        members: &'a [ObservedMember<'a>],
         vip: &proto::VipRoutes,
         route: &proto::Route,
-    ) -> Target<'a> {
-        let Some(key) = key(vip, route) else { return Target::Unknown };
+    ) -> JudgedRouteTarget<'a> {
+        let Some(key) = key(vip, route) else { return JudgedRouteTarget::Unknown };
         if !key.is_elastic() && route.is_absent {
-            return Target::Unknown;
+            return JudgedRouteTarget::Unknown;
         }
         let (ledger, resource) = (self.engine.ledger(), key.resource());
         let has_swap_failed = self.swap_error(vip, route).is_some();
@@ -65,7 +68,7 @@ impl View<'_> {
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
         // The packets of an Elastic IP are never forwarded.
-        let forwards_to = |member: &'a Seen<'a>| match vip.allocation {
+        let forwards_to = |member: &'a ObservedMember<'a>| match vip.allocation {
             None => member.forwarding.forwards_to.as_ref().map(Name::as_str),
             Some(_) => None,
         };
@@ -73,12 +76,12 @@ impl View<'_> {
         let is_assigned = ledger.assignment.assignees.contains_key(&resource);
         // Check whether the route's previous target is forwarding packets. If it is, clients reach the same assignee
         // whether or not the swap has succeeded.
-        let forwarder =
-            named(former_assignee.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
+        let forwarder = named(former_assignee.or(ledger.last_confirmed_owner()))
+            .filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
             forwarder
         } else if is_read && route.state() != RouteState::Active {
-            return Target::Nothing;
+            return JudgedRouteTarget::Nothing;
         } else if is_read {
             named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
         } else if former_assignee.is_some() {
@@ -94,27 +97,27 @@ impl View<'_> {
         // Only the owner reads often enough to know that the route has not been corrected since.
         let knows_all = self.engine.is_owner() && self.engine.serving_interfaces().is_some();
         if member.is_none() && is_read && !may_be_swapped && knows_all {
-            return Target::Foreign;
+            return JudgedRouteTarget::Foreign;
         }
         let last_confirmed = || named(self.last_confirmed(members, &key, is_read));
         let Some((entry, state)) =
             member.or_else(last_confirmed).and_then(|m| Some((m, states.named(&m.name)?)))
         else {
-            return Target::Unknown;
+            return JudgedRouteTarget::Unknown;
         };
         if self.engine.is_route_disputed(&key, state.name()) {
-            return Target::Unknown;
+            return JudgedRouteTarget::Unknown;
         }
         let reception = states.reception(state, key.vip());
         let presumed = match reception {
-            Reception::Silent | Reception::Unhealthy | Reception::PortClosed => {
-                Target::Presumed(entry, reception)
+            ClientReception::Silent | ClientReception::Unhealthy | ClientReception::PortClosed => {
+                JudgedRouteTarget::PresumedMember(entry, reception)
             }
-            _ => Target::Unknown,
+            _ => JudgedRouteTarget::Unknown,
         };
         match forwards_to(entry) {
             _ if member.is_none() => presumed,
-            None => Target::Member(entry, reception),
+            None => JudgedRouteTarget::Member(entry, reception),
             // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
             // until the tunnel probes show that its kernel is down.
             Some(_)
@@ -124,50 +127,56 @@ impl View<'_> {
                 presumed
             }
             Some(receiver) => match members.iter().find(|m| m.name == receiver).zip(states.named(receiver)) {
-                Some((receiver, state)) => Target::Member(receiver, states.reception(state, key.vip())),
-                None => Target::Unknown,
+                Some((receiver, state)) => {
+                    JudgedRouteTarget::Member(receiver, states.reception(state, key.vip()))
+                }
+                None => JudgedRouteTarget::Unknown,
             },
         }
     }
 
     /// Returns the member to which a route probably still leads, if no read shows a member there. The route stays with
     /// its last confirmed assignee until somebody changes it.
-    fn last_confirmed(&self, members: &[Seen<'_>], key: &RouteKey, is_read: bool) -> Option<&Name> {
+    fn last_confirmed(&self, members: &[ObservedMember<'_>], key: &RouteKey, is_read: bool) -> Option<&Name> {
         let (engine, resource) = (self.engine, key.resource());
         let assignment = &engine.ledger().assignment;
         let former = assignment.unconfirmed.get(&resource).and_then(|former| former.first());
-        let last = former.or(assignment.assignees.get(&resource)).or(engine.ledger().last_routed())?;
+        let last =
+            former.or(assignment.assignees.get(&resource)).or(engine.ledger().last_confirmed_owner())?;
         if is_read {
             // The read shows an unknown interface. That is expected if the assignee has never reported its own.
             return self.eni_of(last).is_none().then_some(last);
         }
         // A follower does not see the leader's swaps, and nobody sees those of an operator.
         let may_be_swapped =
-            engine.is_swap_accepted(key) || (self.has_quorum() && engine.raft().role != Role::Leader);
+            engine.is_swap_accepted(key) || (self.has_quorum() && engine.raft().role != RaftRole::Leader);
         let gets_clients =
-            |m: &Seen<'_>| m.is_reachable && m.name != last.as_str() && m.forwarding.has_traffic;
+            |m: &ObservedMember<'_>| m.is_reachable && m.name != last.as_str() && m.forwarding.has_traffic;
         let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
         (!may_be_swapped && !is_rescued).then_some(last)
     }
 }
 
-fn verdict(states: &Members<'_>, target: &Target<'_>) -> Verdict {
+fn verdict(states: &MemberStates<'_>, target: &JudgedRouteTarget<'_>) -> Verdict {
     match target {
-        Target::Member(_, reception) if reception.is_failure() => Verdict::NotServed,
-        Target::Member(_, Reception::Served) => Verdict::Served,
-        Target::Member(member, reception) | Target::Presumed(member, reception) => match reception {
-            Reception::Served | Reception::Unknown => Verdict::Unknown,
+        JudgedRouteTarget::Member(_, reception) if reception.is_failure() => Verdict::NotServed,
+        JudgedRouteTarget::Member(_, ClientReception::Served) => Verdict::Served,
+        JudgedRouteTarget::Member(member, reception)
+        | JudgedRouteTarget::PresumedMember(member, reception) => match reception {
+            ClientReception::Served | ClientReception::Unknown => Verdict::Unknown,
             // vipd knows nothing about this HAProxy, but the probes may show that it works.
-            Reception::Silent | Reception::NoSocket if seems_to_answer(states, member) => Verdict::Unknown,
+            ClientReception::Silent | ClientReception::NoSocket if seems_to_answer(states, member) => {
+                Verdict::Unknown
+            }
             _ => Verdict::ProbablyNotServed,
         },
-        Target::Harmed(_, harm) => harm.verdict,
-        Target::Nothing => Verdict::NotServed,
-        Target::Foreign => Verdict::ProbablyNotServed,
-        Target::Contended | Target::Unknown => Verdict::Unknown,
+        JudgedRouteTarget::ImpairedMember(_, harm) => harm.verdict,
+        JudgedRouteTarget::Nothing => Verdict::NotServed,
+        JudgedRouteTarget::Foreign => Verdict::ProbablyNotServed,
+        JudgedRouteTarget::Contended | JudgedRouteTarget::Unknown => Verdict::Unknown,
     }
 }
 
-pub(super) fn seems_to_answer(states: &Members<'_>, member: &Seen<'_>) -> bool {
+pub(super) fn seems_to_answer(states: &MemberStates<'_>, member: &ObservedMember<'_>) -> bool {
     states.named(&member.name).is_some_and(|state| states.seems_to_answer(state.name()))
 }

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use prost::Message as _;
 
-use super::certificates::expiry;
+use super::certificates::expiry_warning;
 use super::history::HISTORY_MAX_BYTES;
 use super::members::DENIAL_MAX;
-use super::problems::open_port;
+use super::problems::open_port_remedy;
 use super::*;
-use vipd_engine::decide::{Event, Now, Peer, RaftView, Settings, Tunable};
-use vipd_engine::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
+use vipd_engine::decide::{Event, MemberSettings, PeerReport, RaftView, ReloadableSettings, StepTime};
+use vipd_engine::ledger::{Claim, Ledger, MOVES_KEPT, MoveKind, MovePhases, MoveRecord, REQUEST_IDS_KEPT};
 use vipd_model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
-use vipd_model::{Epoch, Health, Incarnation, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
+use vipd_model::{Epoch, Health, Incarnation, ObservedRoute, QuorumLossPolicy, RouteKey, RouteTableId, Term};
 use vipd_raft::REPORT_MAX_BYTES;
 use vipd_raft::fuzz::{Said, peer};
 use vipd_runtime::clock;
@@ -65,13 +65,13 @@ fn is_accepted(report: &proto::Member) -> bool {
 
 /// The state from which az-a builds its status. At first az-a is the leader, but not the owner.
 struct Scene {
-    local_host: LocalHost,
+    local_host: LocalHostInfo,
     config: Config,
     engine: Engine,
     now: Time,
-    heard: Heard,
-    reports: BTreeMap<Name, Received>,
-    exits: BTreeMap<Name, LastExit>,
+    heard: ReceivedReports,
+    reports: BTreeMap<Name, ReceivedReport>,
+    exits: BTreeMap<Name, LastMemberExit>,
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
     haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
@@ -89,7 +89,7 @@ impl Scene {
 
     fn configured(file: &str, eni: Option<EniId>) -> Self {
         let config = Config::parse(file.as_bytes(), "test", None).unwrap();
-        let settings = Settings {
+        let settings = MemberSettings {
             elastic_ips: Vec::new(),
             zone_id: None,
             me: config.member.clone(),
@@ -101,26 +101,26 @@ impl Scene {
             attempt_timeout: Duration::from_secs(1),
             address_lifetime: None,
             relay_limit: std::time::Duration::ZERO,
-            tunable: Tunable {
+            reloadable: ReloadableSettings {
                 routing: Default::default(),
                 table_zones: BTreeMap::new(),
-                own: config.own().clone(),
+                own_description: config.own().clone(),
                 tables: config.aws.route_tables.clone(),
                 create_missing: false,
-                reconcile: Duration::from_secs(10),
-                on_unreachable: vipd_model::OnUnreachable::Move,
+                reconcile_interval: Duration::from_secs(10),
+                on_unreachable: vipd_model::UnreachablePortPolicy::Move,
                 service_ports: Default::default(),
                 required_backends: Default::default(),
                 shutdown_wait: std::time::Duration::ZERO,
-                on_quorum_loss: OnQuorumLoss::Hold,
+                on_quorum_loss: QuorumLossPolicy::Hold,
                 failback: false,
                 min_hold: Duration::ZERO,
             },
         };
         let now = Time::from_millis(100_000);
-        let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
-        let local_host = LocalHost { zone: String::new(), zone_id: None, eni };
-        let (heard, unmanaged) = (Heard::new(), watch::channel(Vec::new()).1);
+        let engine = Engine::new(settings, StepTime { time: now, wall: WallMs(0) });
+        let local_host = LocalHostInfo { zone: String::new(), zone_id: None, eni };
+        let (heard, unmanaged) = (ReceivedReports::new(), watch::channel(Vec::new()).1);
         let mut scene = Self {
             local_host,
             config,
@@ -142,12 +142,12 @@ impl Scene {
     fn form_group(&mut self) {
         let ids = || (1..).map(Incarnation).zip(&self.config.members);
         let view = RaftView {
-            role: Role::Leader,
+            role: RaftRole::Leader,
             term: Term(1),
             leader: Some(Incarnation(1)),
-            configs: vec![ids().map(|(id, _)| id).collect()],
+            voter_sets: vec![ids().map(|(id, _)| id).collect()],
             nodes: ids().map(|(id, m)| (id, m.clone())).collect(),
-            membership: 1,
+            membership_version: 1,
             ..RaftView::default()
         };
         self.step(Event::Raft(view));
@@ -161,7 +161,7 @@ impl Scene {
             epoch: Epoch(1),
             at: WallMs(0),
             previous: None,
-            kind: Kind::First,
+            kind: MoveKind::First,
             serial: 0,
             done: true,
         };
@@ -177,43 +177,43 @@ impl Scene {
     fn complete_read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {
         self.now = self.now + wait;
         self.step(Event::Tick);
-        let asked = self.engine.read_asked().expect("a read");
+        let asked = self.engine.read_started_at().expect("a read");
         self.step(Event::RoutesRead { asked, result });
     }
 
     fn step(&mut self, event: Event) {
-        self.engine.step(Now { time: self.now, wall: WallMs(0) }, event);
+        self.engine.step(StepTime { time: self.now, wall: WallMs(0) }, event);
     }
 
     /// Delivers another member's report.
     fn receive_report(&mut self, name: &str, says: proto::Member) {
-        let report = Received::new(says.into(), self.now, true);
+        let report = ReceivedReport::new(says.into(), self.now, true);
         let name: Name = name.parse().unwrap();
-        self.step(Event::Peer(name.clone(), report.peer.clone()));
+        self.step(Event::PeerReported(name.clone(), report.peer.clone()));
         self.reports.insert(name, report);
     }
 
-    fn view(&self) -> View<'_> {
-        View {
+    fn view(&self) -> StatusInputs<'_> {
+        StatusInputs {
             config: &self.config,
-            refused: None,
+            config_error: None,
             start_problem: None,
-            restart: &[],
+            keys_needing_restart: &[],
             local_host: &self.local_host,
             engine: &self.engine,
-            heard: &self.heard,
+            wire_reports: &self.heard,
             reports: &self.reports,
             exits: &self.exits,
-            leader_heard: None,
-            quarantined: false,
-            not_taken_in: String::new(),
+            last_leader_contact: None,
+            is_quarantined: false,
+            join_refusal: String::new(),
             ledger_problem: None,
             strays: Vec::new(),
             lost_data: [].into(),
-            unresolved: Vec::new(),
+            unresolved_names: Vec::new(),
             now: self.now,
             credentials: None,
-            unmanaged: &self.unmanaged,
+            unmanaged_routes: &self.unmanaged,
             blockers: &self.blockers,
             haproxy_cfg: &self.haproxy_cfg,
             counts: &self.counts,
@@ -316,12 +316,12 @@ fn fault_66_each_route_adds_a_bounded_size() {
     let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
         let mut scene = Scene::with_eni(Some(own.clone()));
         scene.config.aws.route_tables = tables(n).collect();
-        scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
+        scene.step(Event::ConfigReloaded(crate::driver::tunable(&scene.config, &scene.local_host)));
         scene.become_owner();
         let vip = scene.config.vip.addresses[0];
         scene.step(Event::Addresses([vip].into()));
         let routes = tables(n)
-            .map(|table| (RouteKey::Overlay { table, vip }, Observed::Active(Some(eni.clone()))))
+            .map(|table| (RouteKey::Overlay { table, vip }, ObservedRoute::Active(Some(eni.clone()))))
             .collect();
         let observed = ObservedRoutes { routes, tables: tables(n).collect(), ..ObservedRoutes::default() };
         for result in [Ok(observed)].into_iter().chain(then.map(|error| Err(error.clone()))) {
@@ -348,9 +348,9 @@ fn fault_66_each_route_adds_a_bounded_size() {
 
 #[test]
 fn fault_66_history_drops_old_request_ids_first() {
-    let a_move = |i: u64, ids: usize, reason: usize| Move {
+    let a_move = |i: u64, ids: usize, reason: usize| MoveRecord {
         stored_cause: None,
-        kind: Kind::Switchover,
+        kind: MoveKind::Switchover,
         from: Some("az-a".parse().unwrap()),
         to: "az-b".parse().unwrap(),
         term: Term(i),
@@ -359,12 +359,12 @@ fn fault_66_history_drops_old_request_ids_first() {
         at: WallMs(1_764_000_000_000),
         total_us: Some(352_123),
         in_sync: true,
-        phases: Phases {
+        phases: MovePhases {
             detect: Some(1),
             elect: Some(1),
             claim: Some(1),
             address: Some(1),
-            ..Phases::default()
+            ..MovePhases::default()
         },
         request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); ids],
     };
@@ -409,7 +409,7 @@ fn the_first_problem_names_the_next_step() {
     let all = scene.view().status().problems;
     assert!(!all.iter().any(|problem| problem.contains("member replace")), "{all:#?}");
     assert!(first(&scene).starts_with("no majority: the routes stay as they are"));
-    scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
+    scene.config.policy.on_quorum_loss = QuorumLossPolicy::Release;
     assert!(first(&scene).contains("the owner removes the VIP"), "{}", first(&scene));
     for name in ["az-b", "az-c"] {
         let member = proto::Member { health: "healthy".into(), ..proto::Member::default() };
@@ -423,7 +423,7 @@ fn the_first_problem_names_the_next_step() {
         first(&scene)
     );
     let refused = "the cluster knows az-a at 10.0.1.10, this host is 10.0.4.10: vipctl member replace az-a";
-    let view = View { not_taken_in: refused.to_owned(), ..scene.view() };
+    let view = StatusInputs { join_refusal: refused.to_owned(), ..scene.view() };
     assert!(view.status().problems[0].starts_with(refused));
 }
 
@@ -432,7 +432,7 @@ fn the_first_problem_names_the_next_step() {
 fn an_unjoined_host_blames_no_member() {
     let mut scene = Scene::new();
     let reason = "the cluster has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
-    let told = View { not_taken_in: reason.clone(), ..scene.view() }.status().problems;
+    let told = StatusInputs { join_refusal: reason.clone(), ..scene.view() }.status().problems;
     assert_eq!(told[0], format!("{reason}; until then this host is not a member"));
     assert!(!told.iter().any(|p| p.contains("systemctl restart vipd there")), "{told:#?}");
     scene.step(Event::Raft(RaftView::default()));
@@ -452,11 +452,11 @@ fn a_wrong_route_outranks_an_unhealthy_standby() {
     scene.receive_report("az-c", unhealthy);
     let first = |scene: &Scene| {
         let mut all = scene.view().status().problem_details.into_iter();
-        all.find(|problem| problem.kind() > vipd_api::problem::Kind::NoQuorum).unwrap().line()
+        all.find(|problem| problem.kind() > vipd_api::problem::ProblemKind::NoQuorum).unwrap().line()
     };
     assert!(!first(&scene).contains("rtb-0a"), "not read yet: {}", first(&scene));
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
-    let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
+    let routes = [(route, ObservedRoute::Active(Some("eni-0b".parse().unwrap())))].into();
     scene.complete_read(Ok(ObservedRoutes {
         routes,
         tables: vec!["rtb-0a".parse().unwrap()],
@@ -471,7 +471,7 @@ fn fault_86_the_port_advice_supports_ipv6() {
         ("[fd00::1]:7400", "(nc -zv fd00::1 7400 from another member shows whether it is)"),
         ("10.0.2.10:7400", "(nc -zv 10.0.2.10 7400 from another member shows whether it is)"),
     ] {
-        let said = open_port(peer);
+        let said = open_port_remedy(peer);
         assert!(said.ends_with(command) && said.contains(&format!("peer port {peer} ")), "{said}");
     }
 }
@@ -484,8 +484,8 @@ fn the_leader_reports_unfit_members() {
         scene.receive_report(name, proto::Member { health: "healthy".into(), ..proto::Member::default() });
     }
     let name: Name = "az-c".parse().unwrap();
-    let peer = Peer { quarantined: true, ..scene.engine.peers()[&name].clone() };
-    scene.step(Event::Peer(name, peer));
+    let peer = PeerReport { is_quarantined: true, ..scene.engine.peers()[&name].clone() };
+    scene.step(Event::PeerReported(name, peer));
     let unfit: Vec<_> = scene.view().status().members.into_iter().map(|m| m.unfit).collect();
     let started = "az-c has just started and cannot become the owner yet";
     assert_eq!(unfit, [None, Some(String::new()), Some(started.to_owned())]);
@@ -506,7 +506,7 @@ fn expiry_warnings_scale_with_the_lifetime() {
         };
         let mut scene = Scene::new();
         scene.receive_report("az-b", member);
-        expiry(&scene.view().members()[1], None, false).map(|problem| problem.line())
+        expiry_warning(&scene.view().members()[1], None, false).map(|problem| problem.line())
     };
     assert_eq!(said(Some(24 * HOUR), 23 * HOUR), None);
     let missed = said(Some(24 * HOUR), 7 * HOUR).unwrap();
@@ -521,7 +521,7 @@ fn expiry_warnings_scale_with_the_lifetime() {
     let mut scene = Scene::new();
     scene.receive_report("az-b", member);
     let member = scene.view().members().remove(1);
-    let remedy = |ca| expiry(&member, ca, true).unwrap().remedy;
+    let remedy = |ca| expiry_warning(&member, ca, true).unwrap().remedy;
     assert!(remedy(None).starts_with("run vipctl init --renew az-b"));
     assert!(remedy(member.certificate()).starts_with("replace the CA"));
 }
@@ -534,8 +534,9 @@ fn an_unresolved_name_is_the_cause() {
     let of_c = "the name proxy.example does not resolve".to_owned();
     scene.receive_report("az-c", proto::Member { unresolved: vec![of_c], ..Default::default() });
     let unresolved =
-        vec![Unresolved { name: "az-b.example".into(), cause: "unknown".into(), has_addresses: false }];
-    let proto::Status { problems, warnings, .. } = View { unresolved, ..scene.view() }.status();
+        vec![DnsLookupError { name: "az-b.example".into(), cause: "unknown".into(), has_addresses: false }];
+    let proto::Status { problems, warnings, .. } =
+        StatusInputs { unresolved_names: unresolved, ..scene.view() }.status();
     let cause = "az-a cannot connect to az-b: the name az-b.example does not resolve";
     assert!(problems.iter().any(|p| p.starts_with(cause)), "{problems:?}");
     assert!(
@@ -547,12 +548,12 @@ fn an_unresolved_name_is_the_cause() {
 #[test]
 fn a_moved_member_is_not_a_clone() {
     let scene = Scene::new();
-    let strays = vec![Stray {
+    let strays = vec![StrayHost {
         member: "az-b".into(),
         source: "10.0.4.10".parse().ok(),
-        kind: vipd_raft::StrayKind::Unconfirmed,
+        kind: vipd_raft::StrayHostKind::Unconfirmed,
     }];
-    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    let problems = StatusInputs { strays, ..scene.view() }.status().problems.join("\n");
     assert!(problems.contains("vipctl member replace az-b --peer 10.0.4.10:1"), "{problems}");
     assert!(!problems.contains("clone"), "{problems}");
 }
@@ -560,12 +561,12 @@ fn a_moved_member_is_not_a_clone() {
 #[test]
 fn a_rival_host_is_named() {
     let scene = Scene::new();
-    let strays = vec![Stray {
+    let strays = vec![StrayHost {
         member: "az-c".into(),
         source: "10.0.4.10".parse().ok(),
-        kind: vipd_raft::StrayKind::Rival,
+        kind: vipd_raft::StrayHostKind::Rival,
     }];
-    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    let problems = StatusInputs { strays, ..scene.view() }.status().problems.join("\n");
     assert!(problems.contains("two hosts report as az-c"), "{problems}");
     assert!(problems.contains("systemctl disable --now vipd on 10.0.4.10"), "{problems}");
     assert!(!problems.contains("asks to join"), "{problems}");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::View;
-use super::members::Seen;
+use super::StatusInputs;
+use super::members::ObservedMember;
 use super::targets::seems_to_answer;
-use vipd_api::problem::{Kind, first_few};
+use vipd_api::problem::{ProblemKind, first_few};
 use vipd_api::proto::Problem;
 use vipd_config::Config;
 use vipd_model::route::UnmanagedRoute;
@@ -13,15 +13,15 @@ use vipd_model::route::UnmanagedRoute;
 /// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
 const NAMED_MAX: usize = 8;
 
-impl View<'_> {
+impl StatusInputs<'_> {
     /// Reports the unmanaged tables that point to a lost member. vipd does not know whether their subnets have clients.
-    pub(super) fn unmanaged_outage(&self, members: &[Seen<'_>]) -> Option<Problem> {
-        let all = self.unmanaged.borrow();
+    pub(super) fn unmanaged_outage(&self, members: &[ObservedMember<'_>]) -> Option<Problem> {
+        let all = self.unmanaged_routes.borrow();
         if all.is_empty() || !self.has_quorum() {
             return None;
         }
         let states = self.engine.members();
-        let mut lost = members.iter().filter(|m| !self.reports(&m.name) && !seems_to_answer(&states, m));
+        let mut lost = members.iter().filter(|m| !self.is_reporting(&m.name) && !seems_to_answer(&states, m));
         lost.find_map(|m| {
             let eni = self.eni_of(states.named(&m.name)?.name())?;
             let routes: Vec<_> = all.iter().filter(|route| route.target == eni).collect();
@@ -30,8 +30,8 @@ impl View<'_> {
                 "clients are probably not served: the unmanaged table {table} points to {}, which is silent",
                 m.name
             );
-            let problem = Problem::new(Kind::MaybeNotServed, summary).of_members([&m.name]);
-            Some(problem.of_resources([table]).with_remedy(manage(&routes, self.config)))
+            let problem = Problem::new(ProblemKind::MaybeNotServed, summary).of_members([&m.name]);
+            Some(problem.of_resources([table]).with_remedy(how_to_manage(&routes, self.config)))
         })
     }
 }
@@ -54,26 +54,28 @@ pub(super) fn problems(
         .into_iter()
         .filter(|(routes, _)| !routes.is_empty())
         .map(|(routes, then)| {
-            let summary =
-                format!("vipd does not manage {}, which has a route for the VIP: {then}", tables(&routes));
+            let summary = format!(
+                "vipd does not manage {}, which has a route for the VIP: {then}",
+                describe_routes(&routes)
+            );
             let ids: BTreeSet<_> = routes.iter().take(NAMED_MAX).map(|route| &route.table).collect();
             let problem = Problem {
                 remarks: remarks(&routes, members, config),
-                ..Problem::new(Kind::UnmanagedTable, summary)
+                ..Problem::new(ProblemKind::UnmanagedTable, summary)
             };
-            problem.of_resources(ids).with_remedy(manage(&routes, config))
+            problem.of_resources(ids).with_remedy(how_to_manage(&routes, config))
         })
         .collect()
 }
 
 /// Formats `routes` as a list with entries like `rtb-0a (192.168.77.10/32 to eni-0a)`.
-fn tables(routes: &[&UnmanagedRoute]) -> String {
+fn describe_routes(routes: &[&UnmanagedRoute]) -> String {
     first_few(routes.iter().map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)), NAMED_MAX)
 }
 
 /// Says how to make vipd manage the tables, and when not to, in one line.
 pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> String {
-    [vec![manage(routes, config)], remarks(routes, members, config)].concat().join("; ")
+    [vec![how_to_manage(routes, config)], remarks(routes, members, config)].concat().join("; ")
 }
 
 /// Names the cases in which vipd should not manage the tables.
@@ -90,7 +92,7 @@ fn remarks(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> Vec
     unused.into_iter().chain((!foreign.is_empty()).then_some(firewall)).collect()
 }
 
-fn manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
+fn how_to_manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
     let mut ids: Vec<_> = routes.iter().take(NAMED_MAX).map(|r| r.table.as_str()).collect();
     ids.dedup();
     match &config.aws.route_table_tag {

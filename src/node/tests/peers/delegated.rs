@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
 use vipd_api::proto::TransferLeaderRequest;
-use vipd_raft::{Unanswered, Verb, Who};
+use vipd_raft::{DelegatedCommand, DelegationError, OperatorIdentity};
 
 use super::lifeline::{BOUND, Follower};
 use super::until;
@@ -13,7 +13,7 @@ use super::until;
 async fn only_a_sent_request_has_an_unknown_outcome() {
     let f = Follower::start().await;
     until("it follows its leader", || f.member.group.view().leader.is_some()).await;
-    let transfer = || Verb::Transfer(TransferLeaderRequest::default());
+    let transfer = || DelegatedCommand::Transfer(TransferLeaderRequest::default());
     let (group, leader) = (f.member.group.clone(), f.leader);
     let accepting = tokio::spawn(async move {
         loop {
@@ -22,15 +22,19 @@ async fn only_a_sent_request_has_an_unknown_outcome() {
             tokio::spawn(async move { while stream.read(&mut [0; 512]).await.is_ok_and(|n| n > 0) {} });
         }
     });
-    let answer = group.delegate(transfer(), &Who::default(), Duration::from_millis(500)).await;
-    assert_eq!(answer.err(), Some(Unanswered::Unknown("az-b".to_owned())), "it may have moved the VIP");
+    let answer = group.delegate(transfer(), &OperatorIdentity::default(), Duration::from_millis(500)).await;
+    assert_eq!(
+        answer.err(),
+        Some(DelegationError::OutcomeUnknown("az-b".to_owned())),
+        "it may have moved the VIP"
+    );
 
     // Close the leader's port.
     accepting.abort();
     let _ = accepting.await;
     let refused = async {
-        while group.delegate(transfer(), &Who::default(), Duration::from_millis(500)).await.err()
-            != Some(Unanswered::NotSent)
+        while group.delegate(transfer(), &OperatorIdentity::default(), Duration::from_millis(500)).await.err()
+            != Some(DelegationError::NotSent)
         {}
     };
     tokio::time::timeout(BOUND, refused).await.expect("without a connection nothing was sent");

@@ -21,9 +21,9 @@ use vipd_engine::decide::{Event, Gate};
 use vipd_model::{Incarnation, Term};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::lifeline::PREFACE;
-use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Consensus, GrpcDialer, Renewal, Starting};
-use vipd_transport::tls::Transport;
+use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::{ConnectionRenewalAges, Consensus, GrpcDialer, StartingConsensus};
+use vipd_transport::tls::ClusterTransport;
 
 use super::GROUP;
 use vipd_testkit::pair::first_leads;
@@ -78,7 +78,8 @@ pub async fn start_member(
     election: [u64; 2],
     knows_cluster: bool,
 ) -> Member {
-    start_member_with_renewal(me, listener, peers, election, knows_cluster, Renewal::USUAL).await
+    start_member_with_renewal(me, listener, peers, election, knows_cluster, ConnectionRenewalAges::DEFAULT)
+        .await
 }
 
 async fn start_member_with_renewal(
@@ -87,13 +88,13 @@ async fn start_member_with_renewal(
     peers: [SocketAddr; 2],
     election: [u64; 2],
     knows_cluster: bool,
-    renewal: Renewal,
+    renewal: ConnectionRenewalAges,
 ) -> Member {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir.path().join("data"), me, peers, election);
     let open = || {
         let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
-        Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
+        RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
     };
     let store = open();
     if knows_cluster {
@@ -101,9 +102,10 @@ async fn start_member_with_renewal(
     }
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (sender, events) = mpsc::channel(4096);
-    let dial = Arc::new(GrpcDialer::new(Transport::Insecure));
-    let starting = Starting::renewing(&config, store, dial, gate, sender, renewal).expect("a machine");
-    serve_peers(listener, &Transport::Insecure, starting.service(), starting.lifelines());
+    let dial = Arc::new(GrpcDialer::new(ClusterTransport::Insecure));
+    let starting =
+        StartingConsensus::with_renewal(&config, store, dial, gate, sender, renewal).expect("a machine");
+    serve_peers(listener, &ClusterTransport::Insecure, starting.service(), starting.lifeline_acceptor());
     let group = starting.start().await.expect("Raft starts");
     Member { group, events, _dir: dir }
 }
@@ -118,10 +120,10 @@ pub struct Follower {
 
 impl Follower {
     pub async fn start() -> Self {
-        Self::renewing(Renewal::USUAL).await
+        Self::renewing(ConnectionRenewalAges::DEFAULT).await
     }
 
-    async fn renewing(renewal: Renewal) -> Self {
+    async fn renewing(renewal: ConnectionRenewalAges) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let leader = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("its address");
@@ -217,7 +219,7 @@ impl Follower {
     /// Waits until the follower has a confirmed lifeline.
     async fn wait_for_lifeline(&self) {
         let held = async {
-            while self.member.group.lifelines() != 1 {
+            while self.member.group.lifeline_count() != 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -259,7 +261,7 @@ async fn a_fin_releases_the_followers_promise() {
     // The follower campaigns with a pre-vote. The request goes to the leader's address, because there is no other
     // member.
     f.member.group.campaign(Term(1), Duration::ZERO).await;
-    assert!(f.member.group.view().campaigned.is_some());
+    assert!(f.member.group.view().campaigned_at.is_some());
     assert_eq!(f.member.group.view().term, Term(1), "an unanswered pre-vote starts no term");
 
     let healed = async {
@@ -301,7 +303,8 @@ fn is_open(stream: &TcpStream) -> bool {
 
 #[tokio::test]
 async fn a_renewed_lifeline_overlaps_the_old_one() {
-    let renewal = Renewal { lifeline: Duration::from_millis(300), ..Renewal::USUAL };
+    let renewal =
+        ConnectionRenewalAges { lifeline: Duration::from_millis(300), ..ConnectionRenewalAges::DEFAULT };
     let mut f = Follower::renewing(renewal).await;
     let mut old = f.accept_lifeline().await;
     for _ in 0..3 {
@@ -330,7 +333,11 @@ async fn a_renewed_lifeline_overlaps_the_old_one() {
 #[tokio::test]
 async fn an_expired_lifeline_proves_no_exit() {
     let ends = Duration::from_millis(1500);
-    let renewal = Renewal { lifeline: Duration::from_millis(300), ends, ..Renewal::USUAL };
+    let renewal = ConnectionRenewalAges {
+        lifeline: Duration::from_millis(300),
+        max_age: ends,
+        ..ConnectionRenewalAges::DEFAULT
+    };
     let mut f = Follower::renewing(renewal).await;
     let mut old = f.accept_lifeline().await;
     f.wait_for_lifeline().await;
@@ -344,7 +351,7 @@ async fn an_expired_lifeline_proves_no_exit() {
     // The follower gets a lifeline again once the leader confirms one. Its abandoned attempts are still in the accept
     // queue, so confirm them all.
     let mut streams = Vec::new();
-    while f.member.group.lifelines() != 1 {
+    while f.member.group.lifeline_count() != 1 {
         let mut next = f.accept_unconfirmed().await;
         let _ = next.write_all(&[6]).await;
         streams.push(next);
@@ -414,12 +421,12 @@ async fn fault_65_a_led_member_ignores_a_false_removal() {
     let begun = vipd_runtime::clock::now();
     while vipd_runtime::clock::now().since(begun) < Duration::from_millis(3_500) {
         client.append(append.clone()).await.expect("it hears its leader");
-        assert_eq!(member.group.view().removed, None, "a member with a leader ignores the removal");
+        assert_eq!(member.group.view().removal_index, None, "a member with a leader ignores the removal");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     // Without a leader, the follower believes the claim. This proves that the claim reached it before, too.
     let removal = async {
-        while member.group.view().removed.is_none() {
+        while member.group.view().removal_index.is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -481,7 +488,7 @@ async fn a_leader_holds_only_valid_lifelines() {
         let (_, byte) = greet(address, &greeting).await;
         assert!(byte.is_err(), "{greeting:?}");
     }
-    assert_eq!(leader.group.lifelines(), 1);
+    assert_eq!(leader.group.lifeline_count(), 1);
 
     // The leader holds four lifelines per incarnation: here the follower's own and three of these. Each further one
     // evicts the oldest.
@@ -491,7 +498,7 @@ async fn a_leader_holds_only_valid_lifelines() {
         assert_eq!(byte.expect("the byte"), 6);
         held.push(stream);
     }
-    assert!(leader.group.lifelines() <= 4);
+    assert!(leader.group.lifeline_count() <= 4);
     for stream in &mut held[..1] {
         let ended = tokio::time::timeout(BOUND, stream.read_u8()).await.expect("it is given up");
         let error = ended.expect_err("no byte");
@@ -503,7 +510,7 @@ async fn a_leader_holds_only_valid_lifelines() {
     assert_eq!(error.expect_err("no byte").kind(), std::io::ErrorKind::ConnectionReset);
     drop(held);
     let only_its_own = async {
-        while leader.group.lifelines() > 1 || follower.group.lifelines() != 1 {
+        while leader.group.lifeline_count() > 1 || follower.group.lifeline_count() != 1 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

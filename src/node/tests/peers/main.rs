@@ -27,16 +27,16 @@ use vipd_api::proto::{
 };
 use vipd_config::Config;
 use vipd_engine::decide::{Gate, Permit};
-use vipd_model::{Epoch, GroupId, Incarnation, Term, Time};
+use vipd_model::{ClusterId, Epoch, Incarnation, Term, Time};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::codec::TERMS_AHEAD_MAX;
-use vipd_raft::store::{DurableState as _, Store};
-use vipd_raft::{Consensus, GrpcDialer, PeerService, Starting};
+use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::{Consensus, GrpcDialer, PeerService, StartingConsensus};
 use vipd_runtime::clock;
 use vipd_transport::conn::accept::UNKNOWN_MAX;
-use vipd_transport::tls::{Principal, Transport};
+use vipd_transport::tls::{CallerPrincipal, ClusterTransport};
 
-const GROUP: GroupId = GroupId(7);
+const GROUP: ClusterId = ClusterId(7);
 const LEASE: Duration = Duration::from_millis(1500);
 
 struct Member {
@@ -81,9 +81,9 @@ insecure = true
     Config::parse(text.as_bytes(), "test", None).expect("a configuration")
 }
 
-fn open(config: &Config) -> Store {
+fn open(config: &Config) -> RaftStore {
     let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
-    Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
+    RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).expect("a store")
 }
 
 /// Starts a member of [`GROUP`] on a data directory that has been used before.
@@ -101,10 +101,10 @@ async fn restarted() -> Member {
     let (events, mut told) = mpsc::channel(16);
     tokio::spawn(async move { while told.recv().await.is_some() {} });
     let started = clock::now();
-    let starting = Starting::new(
+    let starting = StartingConsensus::new(
         &config,
         store,
-        Arc::new(GrpcDialer::new(Transport::Insecure)),
+        Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
         Arc::clone(&gate),
         events,
     )
@@ -112,7 +112,7 @@ async fn restarted() -> Member {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     let service = starting.service();
-    serve_peers(listener, &Transport::Insecure, service.clone(), starting.lifelines());
+    serve_peers(listener, &ClusterTransport::Insecure, service.clone(), starting.lifeline_acceptor());
     let group = starting.start().await.expect("Raft starts");
     tokio::spawn(group.watch());
     let client = PeerClient::connect(format!("http://{address}")).await.expect("a connection");
@@ -212,7 +212,7 @@ async fn a_permit_holder_refuses_to_vote() {
     // A late acknowledgement for term 4 no longer opens the gate.
     let late = Permit::for_tests(Term(4), Epoch(9), far);
     m.gate.set(Some(late));
-    assert_eq!(m.gate.check(&late, clock::now()), Err(vipd_engine::decide::Fenced::Closed));
+    assert_eq!(m.gate.check(&late, clock::now()), Err(vipd_engine::decide::FencingReason::Closed));
 }
 
 #[tokio::test]
@@ -222,7 +222,7 @@ async fn hole_9_a_misaddressed_call_is_refused() {
     let right = m.envelope();
     let wrong = [
         (Envelope { cluster: "other".into(), ..right.clone() }, "cluster"),
-        (Envelope { group: GroupId(8).to_bytes(), ..right.clone() }, "another cluster"),
+        (Envelope { group: ClusterId(8).to_bytes(), ..right.clone() }, "another cluster"),
         (Envelope { group: Vec::new(), ..right.clone() }, "another cluster"),
         (Envelope { to: m.me.0 ^ 1, ..right.clone() }, "data directory"),
     ];
@@ -305,7 +305,7 @@ async fn hole_7_only_a_transfer_overrides_a_promise() {
 /// Wraps `message` as the peer port does without TLS.
 fn unproven<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.extensions_mut().insert(Principal::Unproven);
+    request.extensions_mut().insert(CallerPrincipal::Unproven);
     request
 }
 
@@ -358,9 +358,9 @@ async fn hole_9_a_removed_member_refuses_votes_and_transfers() {
     let mut m = restarted().await;
     m.wait_for_quarantine().await;
     m.client.append(membership_append(&m, 0, &[98, 99, m.me.0])).await.expect("the member is added");
-    until("it knows that it is in", || m.group.view().membership == 1).await;
+    until("it knows that it is in", || m.group.view().membership_version == 1).await;
     m.client.append(membership_append(&m, 1, &[98, 99])).await.expect("the member is removed");
-    until("it knows that it is out", || m.group.view().removed == Some(1)).await;
+    until("it knows that it is out", || m.group.view().removal_index == Some(1)).await;
     // A transfer overrides the promise to the leader, so the removal is the only reason left to refuse.
     let mut asked = m.vote(m.envelope());
     asked.last_log_id = Some(LogId { term: 4, index: 1 });
@@ -381,7 +381,7 @@ async fn hole_9_a_removed_member_refuses_votes_and_transfers() {
     }
     // The member votes again after it is added back.
     m.client.append(membership_append(&m, 2, &[98, 99, m.me.0])).await.expect("the member is added again");
-    until("it knows that it is in again", || m.group.view().removed.is_none()).await;
+    until("it knows that it is in again", || m.group.view().removal_index.is_none()).await;
     let mut again = m.vote(m.envelope());
     (again.last_log_id, again.leadership_transfer) = (Some(LogId { term: 4, index: 2 }), true);
     assert!(m.client.vote(again).await.expect("an answer").into_inner().granted);

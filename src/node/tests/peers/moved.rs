@@ -7,9 +7,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use vipd_engine::decide::{Change, Role};
-use vipd_engine::ledger::Command;
-use vipd_model::Member;
+use vipd_engine::decide::{MembershipChange, RaftRole};
+use vipd_engine::ledger::LedgerCommand;
+use vipd_model::MemberDescription;
 use vipd_raft::Consensus;
 use vipd_runtime::clock;
 
@@ -65,7 +65,7 @@ async fn copy_delayed(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io:
 async fn first_is_elected(a: &Consensus, b: &Consensus) -> bool {
     let elected = async {
         loop {
-            match [a, b].map(|group| group.view().role == Role::Leader) {
+            match [a, b].map(|group| group.view().role == RaftRole::Leader) {
                 [false, false] => tokio::time::sleep(Duration::from_millis(5)).await,
                 [first, _] => return first,
             }
@@ -117,8 +117,12 @@ async fn a_change_waits_for_the_committed_membership() {
     let id = follower.group.incarnation();
     let known = leader.group.view().nodes.remove(&id).expect("the follower");
     assert_eq!((known.name.as_str(), &known.peer), (*name, &alias.address.to_string()));
-    let preferred = Member { priority: known.priority + 1, ..known.clone() };
-    leader.group.change(Change::Describe(id, preferred.clone())).await.expect("it is described");
+    let preferred = MemberDescription { priority: known.priority + 1, ..known.clone() };
+    leader
+        .group
+        .change_membership(MembershipChange::UpdateDescription(id, preferred.clone()))
+        .await
+        .expect("it is described");
     assert_eq!(leader.group.view().nodes.get(&id), Some(&preferred));
 }
 
@@ -130,17 +134,17 @@ async fn a_moved_member_stays_a_voter() {
     let known = leader.group.view().nodes.remove(&id).expect("the follower");
     assert_eq!((known.name.as_str(), &known.peer), (name, &alias.address.to_string()));
 
-    let moved = Member { peer: address.to_string(), ..known };
-    let change = Change::Replace { old: id, member: moved, until: clock::now() + BOUND };
-    leader.group.change(change).await.expect("it gets the address");
+    let moved = MemberDescription { peer: address.to_string(), ..known };
+    let change = MembershipChange::Replace { old: id, member: moved, until: clock::now() + BOUND };
+    leader.group.change_membership(change).await.expect("it gets the address");
     let view = leader.group.view();
     assert_eq!(view.nodes.get(&id).map(|node| node.peer.clone()), Some(address.to_string()));
-    assert!(view.configs.iter().all(|voters| voters.contains(&id)), "it still votes: {view:?}");
+    assert!(view.voter_sets.iter().all(|voters| voters.contains(&id)), "it still votes: {view:?}");
 
     // Close the old address. A commit needs both voters, so it proves that the leader uses the new one.
     drop(alias);
     let proposed = async {
-        while leader.group.propose(Command::Resume, std::time::Duration::from_secs(1)).await.is_err() {}
+        while leader.group.propose(LedgerCommand::Resume, std::time::Duration::from_secs(1)).await.is_err() {}
     };
     tokio::time::timeout(BOUND, proposed).await.expect("the leader replicates to the new address");
 }

@@ -43,5 +43,5 @@ async fn hole_9_a_reverted_member_stops_taking_part() {
     // The member also stops campaigning. Without the guard, it would campaign after the longest election timeout.
     let before = m.group.view();
     tokio::time::sleep(LEASE * 2).await;
-    assert_eq!((m.group.view().term, m.group.view().campaigned), (before.term, before.campaigned));
+    assert_eq!((m.group.view().term, m.group.view().campaigned_at), (before.term, before.campaigned_at));
 }

@@ -2,23 +2,23 @@
 
 use std::os::unix::fs::FileExt as _;
 
-use super::super::mark::Mark;
+use super::super::mark::SaveMarkFile;
 use super::*;
 
 /// All that another member or a client may rely on.
 #[derive(PartialEq, Debug)]
 struct State {
     incarnation: Incarnation,
-    group: Option<GroupId>,
+    group: Option<ClusterId>,
     forming: Option<Vec<u8>>,
     lease_ms: u64,
     vote: Option<Vote>,
     purged: Option<LogId>,
-    log: Vec<Entry>,
+    log: Vec<RaftLogEntry>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
 }
 
-async fn state(store: &mut Store) -> State {
+async fn state(store: &mut RaftStore) -> State {
     State {
         incarnation: store.incarnation(),
         group: store.group(),
@@ -42,7 +42,7 @@ enum Reopen {
 /// A directory with something of everything.
 async fn filled(dir: &Path, reopen: Reopen) -> State {
     let mut store = open(dir).unwrap();
-    store.set_group(GroupId(77)).await.unwrap();
+    store.set_group(ClusterId(77)).await.unwrap();
     store.set_forming(b"members").await.unwrap();
     let mut next = 0;
     for term in 1..=3 {
@@ -50,7 +50,7 @@ async fn filled(dir: &Path, reopen: Reopen) -> State {
         store.raise_longest_lease_ms(100 * term).await.unwrap();
         let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
         for _ in 0..20 {
-            let entries: Vec<Entry> =
+            let entries: Vec<RaftLogEntry> =
                 (next..next + 4).map(|i| note(term, i, &format!("{i} ").repeat(60))).collect();
             append(&mut store, entries.clone()).await;
             apply(&mut machine, entries).await;
@@ -128,13 +128,13 @@ async fn fault_14_no_flipped_bit_since_the_last_opening_goes_unnoticed() {
 }
 
 /// Changes what is stored behind the store's back, as damage that sled does not see would.
-async fn tampered(dir: &Path, tamper: impl FnOnce(&Core)) {
+async fn tampered(dir: &Path, tamper: impl FnOnce(&StoreCore)) {
     let store = open(dir).unwrap();
     tamper(&store.core);
-    store.flusher.saved().await.unwrap();
+    store.flusher.wait_until_saved().await.unwrap();
 }
 
-fn damage(dir: &Path) -> Damage {
+fn damage(dir: &Path) -> StoreDamage {
     match refusal(dir) {
         StoreError::Damaged { damage, .. } => damage,
         other => panic!("{other}"),
@@ -147,7 +147,7 @@ async fn fault_14_a_damaged_log_is_refused_and_the_place_named() {
     let origin = dir.path().join("origin");
     filled(&origin, Reopen::Often).await;
     let cell = |index: u64| [&index.to_be_bytes()[..], &[0, 0]].concat();
-    let cases: [(&str, &dyn Fn(&Core)); 7] = [
+    let cases: [(&str, &dyn Fn(&StoreCore)); 7] = [
         ("entry 230 cannot be read", &|core| {
             let mut bytes = core.log.get(cell(230)).unwrap().unwrap().to_vec();
             bytes[40] ^= 4;
@@ -166,13 +166,13 @@ async fn fault_14_a_damaged_log_is_refused_and_the_place_named() {
         }),
         ("entry 231 does not follow", &|core| {
             let bytes = core.log.get(cell(230)).unwrap().unwrap();
-            let before = record::decode(230, &bytes).unwrap().before;
+            let before = record::decode(230, &bytes).unwrap().previous_checksum;
             let (record, _) = record::encode(&note(2, 230, "a resurrected one"), before).unwrap();
             core.log.insert(cell(230), record).unwrap();
         }),
         ("it ends at Some(240), not at Some(240)", &|core| {
             let bytes = core.log.get(cell(240)).unwrap().unwrap();
-            let before = record::decode(240, &bytes).unwrap().before;
+            let before = record::decode(240, &bytes).unwrap().previous_checksum;
             let (record, _) = record::encode(&note(3, 240, "another last"), before).unwrap();
             core.log.insert(cell(240), record).unwrap();
         }),
@@ -208,15 +208,15 @@ async fn fault_14_an_older_or_a_missing_database_is_refused() {
     drop(store);
     std::fs::remove_dir_all(path.join("db")).unwrap();
     copy(&older.join("db"), &path.join("db"));
-    assert!(matches!(damage(&path), Damage::Behind { saved: 3, found: 2 }));
+    assert!(matches!(damage(&path), StoreDamage::SavedChangesLost { saved: 3, found: 2 }));
     std::fs::remove_dir_all(path.join("db")).unwrap();
-    assert!(matches!(damage(&path), Damage::Behind { saved: 3, found: 0 }));
+    assert!(matches!(damage(&path), StoreDamage::SavedChangesLost { saved: 3, found: 0 }));
     std::fs::remove_file(older.join("mark")).unwrap();
-    assert!(matches!(damage(&older), Damage::Mark));
+    assert!(matches!(damage(&older), StoreDamage::Mark));
     let stranger = dir.path().join("stranger");
     drop(open(&stranger).unwrap());
     std::fs::copy(stranger.join("mark"), older.join("mark")).unwrap();
-    assert!(matches!(damage(&older), Damage::MarkOfAnother));
+    assert!(matches!(damage(&older), StoreDamage::MarkOfAnother));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn a_first_open_that_was_cut_short_begins_anew() {
     drop(store);
     // Killed before sled had anything on disk, and before anyone could have been told anything.
     std::fs::remove_dir_all(path.join("db")).unwrap();
-    Mark::open(&path).unwrap().0.reset(incarnation.0).unwrap();
+    SaveMarkFile::open(&path).unwrap().0.reset(incarnation.0).unwrap();
     let store = open(&path).unwrap();
     assert!(store.is_fresh());
     assert_ne!(store.incarnation(), incarnation);
@@ -242,7 +242,7 @@ async fn fault_13_a_torn_last_record_leaves_the_last_valid_one() {
     let before = std::fs::read(dir::db_file(&origin)).unwrap();
     let mut store = open(&origin).unwrap();
     let incarnation = store.incarnation().0;
-    let change = store.core.head().change;
+    let change = store.core.head().change_count;
     append(&mut store, vec![note(3, 241, &"torn".repeat(900))]).await;
     drop(store);
     let after = std::fs::read(dir::db_file(&origin)).unwrap();
@@ -257,10 +257,10 @@ async fn fault_13_a_torn_last_record_leaves_the_last_valid_one() {
         for at in &written[written.len() - torn..] {
             file.write_all_at(&[was(*at)], *at as u64).unwrap();
         }
-        let mut mark = Mark::open(&path).unwrap().0;
+        let mut mark = SaveMarkFile::open(&path).unwrap().0;
         mark.reset(incarnation).unwrap();
-        mark.saved(change).unwrap();
-        mark.begin(change + 1).unwrap();
+        mark.finish_save(change).unwrap();
+        mark.begin_save(change + 1).unwrap();
         let (mut store, logged) = heard(|| open(&path).unwrap());
         assert_eq!(state(&mut store).await, want, "{torn} bytes");
         assert!(logged.contains("WARN") && logged.contains("the last write was torn"), "{logged}");
@@ -293,7 +293,7 @@ async fn fault_15_a_log_without_a_vote_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path(), Reopen::Often).await;
     tampered(dir.path(), |core| {
-        core.update(|head| {
+        core.update_head(|head| {
             head.vote = None;
             Ok(())
         })
@@ -325,7 +325,7 @@ async fn fault_19_of_a_half_written_snapshot_nothing_remains() {
     let mut cells = 0;
     tampered(dir.path(), |core| {
         cells = core.blobs.len();
-        let next = blob::prefix(Kind::Snapshot, core.next_generation());
+        let next = blob::prefix(StoreBlobKind::Snapshot, core.next_generation());
         cells::put(&core.blobs, &next, &[7; 3000]).unwrap();
         assert!(core.blobs.len() > cells);
     })
@@ -375,7 +375,7 @@ async fn fault_20_newer_data_is_refused_and_its_format_named() {
         let mut bytes = crc::unseal(&core.head().encode()).unwrap().to_vec();
         assert_eq!(bytes[..2], [8, 1]);
         bytes[1] = 3;
-        core.meta.insert(super::super::core::HEAD, crc::seal(&bytes)).unwrap();
+        core.meta.insert(super::super::core::HEAD_KEY, crc::seal(&bytes)).unwrap();
     })
     .await;
     assert!(matches!(refusal(dir.path()), StoreError::NewerFormat { found: 3, known: 1, .. }));

@@ -31,7 +31,7 @@ fn hole_8_a_file_is_synced_by_fdatasync() {
 
 struct Scene {
     _dir: tempfile::TempDir,
-    store: Store,
+    store: RaftStore,
     syncs: Arc<AtomicUsize>,
     script: mpsc::Sender<io::Result<()>>,
     causes: Arc<Mutex<Vec<String>>>,
@@ -44,11 +44,11 @@ fn scene() -> Scene {
     script.send(Ok(())).unwrap(); // Opening the store syncs once.
     let causes = Arc::new(Mutex::new(Vec::new()));
     let heard = causes.clone();
-    let on_fatal: OnFatal = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
+    let on_fatal: FatalErrorHandler = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
     let syncs = Arc::new(AtomicUsize::new(0));
     let fake = ScriptedDisk { syncs: syncs.clone(), script: Mutex::new(receiver) };
     let disk = |_| Box::new(fake) as Box<dyn DiskSync>;
-    let store = Store::open_with(&path, &name("edge"), &name("az-a"), on_fatal, disk).unwrap();
+    let store = RaftStore::open_with(&path, &name("edge"), &name("az-a"), on_fatal, disk).unwrap();
     Scene { _dir: dir, store, syncs, script, causes }
 }
 
@@ -65,8 +65,8 @@ async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 fn fault_08_a_locked_directory_names_its_holder() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    let error = Store::open(dir.path(), &name("edge"), &name("az-b"), panic_on_fatal()).err().unwrap();
-    assert_matches!(error, StoreError::Held { .. });
+    let error = RaftStore::open(dir.path(), &name("edge"), &name("az-b"), panic_on_fatal()).err().unwrap();
+    assert_matches!(error, StoreError::Locked { .. });
     let holder = format!("in use by pid {} of az-a;", std::process::id());
     assert!(error.to_string().contains(&holder), "{error}");
     drop(store);
@@ -82,7 +82,7 @@ fn a_daemon_waits_for_its_predecessor() {
         std::thread::sleep(Duration::from_millis(100));
         drop(before);
     });
-    Store::open(dir.path(), &name("edge"), &name("az-a"), panic_on_fatal()).unwrap();
+    RaftStore::open(dir.path(), &name("edge"), &name("az-a"), panic_on_fatal()).unwrap();
     ends.join().unwrap();
 }
 
@@ -108,7 +108,7 @@ async fn fault_12_nothing_is_acknowledged_after_a_failed_fsync() {
     assert!(refused.unwrap_err().to_string().contains("nothing is saved any more"));
     assert!(rx.await.is_err(), "the callback was not called");
     assert!(scene.store.save_vote(&Vote::new(2, 2)).await.is_err());
-    assert!(scene.store.set_group(GroupId(1)).await.is_err());
+    assert!(scene.store.set_group(ClusterId(1)).await.is_err());
     assert!(scene.store.raise_longest_lease_ms(100).await.is_err());
     assert!(scene.store.truncate_after(None).await.is_err());
     let mut machine = LedgerStateMachine::new(Arc::new(scene.store.clone())).unwrap();
@@ -169,7 +169,7 @@ fn hole_8_opening_syncs_existing_data() {
         let syncs = Arc::new(AtomicUsize::new(0));
         let fake = ScriptedDisk { syncs: syncs.clone(), script: Mutex::new(receiver) };
         let disk = |_| Box::new(fake) as Box<dyn DiskSync>;
-        let opened = Store::open_with(&path, &name("edge"), &name("az-a"), Arc::new(|_| {}), disk);
+        let opened = RaftStore::open_with(&path, &name("edge"), &name("az-a"), Arc::new(|_| {}), disk);
         (opened.map(drop), syncs.load(Ordering::SeqCst))
     };
     for _ in 0..2 {
@@ -226,8 +226,9 @@ fn fault_18_a_foreign_directory_is_refused() {
     drop(open(dir.path()).unwrap());
     for (cluster, member, what) in [("core", "az-a", "cluster \"edge\""), ("edge", "az-b", "member \"az-a\"")]
     {
-        let error = Store::open(dir.path(), &name(cluster), &name(member), panic_on_fatal()).err().unwrap();
-        assert_matches!(error, StoreError::Stranger { .. });
+        let error =
+            RaftStore::open(dir.path(), &name(cluster), &name(member), panic_on_fatal()).err().unwrap();
+        assert_matches!(error, StoreError::IdentityMismatch { .. });
         assert!(error.to_string().contains(what), "{error}");
     }
     open(dir.path()).unwrap();
@@ -302,8 +303,8 @@ async fn full_disk_child() {
     let (small, aside) = (child_dir().join("small/data"), child_dir().join("aside"));
     let causes = Arc::new(Mutex::new(Vec::new()));
     let heard = causes.clone();
-    let on_fatal: OnFatal = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
-    let mut store = Store::open(&small, &name("edge"), &name("az-a"), on_fatal).unwrap();
+    let on_fatal: FatalErrorHandler = Arc::new(move |cause| heard.lock().unwrap().push(cause.to_owned()));
+    let mut store = RaftStore::open(&small, &name("edge"), &name("az-a"), on_fatal).unwrap();
     let mut acknowledged = 0;
     for index in 0..2000 {
         let (tx, rx) = TypeConfig::oneshot();

@@ -25,10 +25,10 @@
 
 use std::process::{Command, Stdio};
 
-use super::super::head::FORMAT;
+use super::super::head::FORMAT_VERSION;
 use super::*;
 use vipd_engine::ledger::Assignment;
-use vipd_model::Release;
+use vipd_model::ReleaseVersion;
 
 /// Commit 61e0bb9 wrote this directory.
 const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
@@ -58,7 +58,7 @@ fn unpack(archive: &[u8], to: &Path) {
 
 #[tokio::test]
 async fn every_format_opens_and_accepts_appends() {
-    assert_eq!(FORMAT_ARCHIVES.len(), FORMAT as usize, "each format needs an archived directory");
+    assert_eq!(FORMAT_ARCHIVES.len(), FORMAT_VERSION as usize, "each format needs an archived directory");
     for archive in FORMAT_ARCHIVES {
         let dir = tempfile::tempdir().unwrap();
         unpack(archive, dir.path());
@@ -105,7 +105,7 @@ async fn zonal_directories_of_each_release_open() {
         let snapshot = machine.applied().borrow().clone();
         let assignment = &snapshot.ledger.assignment;
         assert!(assignment.is_zonal, "{version}");
-        let has_old_entry = Release::of(version) < Release::of("0.12");
+        let has_old_entry = ReleaseVersion::of(version) < ReleaseVersion::of("0.12");
         assert_eq!(snapshot.ledger.all_upgraded, has_old_entry, "{version}");
         assert_eq!(
             servers(assignment),

@@ -78,7 +78,7 @@ async fn writer() {
     apply(&mut machine, replay).await;
     let mut next = state.last_log_id.map_or(0, |id| id.index + 1);
     loop {
-        let entries: Vec<Entry> =
+        let entries: Vec<RaftLogEntry> =
             (next..next + 1 + next % 3).map(|i| note(term, i, &i.to_string().repeat(50))).collect();
         append(&mut store, entries.clone()).await;
         next += entries.len() as u64;

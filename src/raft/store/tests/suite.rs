@@ -8,8 +8,8 @@ use super::*;
 
 struct Stores;
 
-impl StoreBuilder<TypeConfig, Store, LedgerStateMachine, TempDir> for Stores {
-    async fn build(&self) -> Result<(TempDir, Store, LedgerStateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, RaftStore, LedgerStateMachine, TempDir> for Stores {
+    async fn build(&self) -> Result<(TempDir, RaftStore, LedgerStateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path()).unwrap();
         let machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::Credentials;
-use crate::tls::lists::{List, ListError};
+use super::TlsCredentials;
+use crate::tls::lists::{CrlError, ParsedCrl};
 use crate::tls::material::FILE_MAX;
-use crate::tls::revocations::Revocations;
+use crate::tls::revocations::CrlStore;
 use vipd_api::proto::{self, RevocationList, RevocationListRequest};
 use vipd_model::Name;
 
@@ -18,16 +18,16 @@ const FORMER_DIGESTS_MAX: usize = 64;
 /// They stay the same while this member fetches a series of new lists. Otherwise each step would look like news to the members
 /// that have everything, and take them out of service.
 #[derive(Debug)]
-pub(super) struct Offered {
+pub(super) struct OfferedCrls {
     digest: String,
-    lists: Vec<Arc<List>>,
+    lists: Vec<Arc<ParsedCrl>>,
     file_digest: String,
     /// The newest comes first.
     former_digests: VecDeque<String>,
 }
 
-impl Offered {
-    pub(super) fn new(revocations: &Revocations) -> Self {
+impl OfferedCrls {
+    pub(super) fn new(revocations: &CrlStore) -> Self {
         Self {
             digest: revocations.digest(),
             lists: revocations.offered().cloned().collect(),
@@ -37,7 +37,7 @@ impl Offered {
     }
 
     /// Returns the former lists, because freeing them takes too long for a caller that holds a lock.
-    pub(super) fn advance(&mut self, next: Self) -> Vec<Arc<List>> {
+    pub(super) fn advance(&mut self, next: Self) -> Vec<Arc<ParsedCrl>> {
         let before = std::mem::replace(self, next);
         self.former_digests = before.former_digests;
         if before.digest != self.digest {
@@ -49,16 +49,16 @@ impl Offered {
 
     /// Returns true if `offer` is known to revoke nothing new. Revocations only add up, so that also holds for the lists that
     /// this member had earlier.
-    fn covers(&self, Offer(digest): &Offer) -> bool {
+    fn covers(&self, PeerCrlOffer(digest): &PeerCrlOffer) -> bool {
         *digest == self.digest || *digest == self.file_digest || self.former_digests.contains(digest)
     }
 }
 
 /// The lists that another member has announced in its report, by their digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Offer(String);
+pub struct PeerCrlOffer(String);
 
-impl Offer {
+impl PeerCrlOffer {
     /// Returns `None` if the member has no lists.
     fn in_report(report: &proto::Member) -> Option<Self> {
         (!report.revocation_digest.is_empty()).then(|| Self(report.revocation_digest.clone()))
@@ -67,8 +67,8 @@ impl Offer {
 
 /// How far this member has come with an offer.
 #[derive(Clone, Debug)]
-struct Progress {
-    offer: Offer,
+struct CrlFetchProgress {
+    offer: PeerCrlOffer,
     /// The position of the next list to ask for. `None` after the last one.
     next: Option<u32>,
     /// The issuer of a list that revokes more than this member knows, and whose signature it cannot verify.
@@ -78,13 +78,13 @@ struct Progress {
 /// The progress with each member's latest offer. It is recorded per member, so that one member's false list does not hide the
 /// real one.
 #[derive(Default, Debug)]
-pub(super) struct Fetched(BTreeMap<Name, Progress>);
+pub(super) struct CrlFetchTracker(BTreeMap<Name, CrlFetchProgress>);
 
-impl Fetched {
-    fn progress(&self, member: &Name, offer: &Offer) -> Progress {
+impl CrlFetchTracker {
+    fn progress(&self, member: &Name, offer: &PeerCrlOffer) -> CrlFetchProgress {
         match self.0.get(member) {
             Some(known) if known.offer == *offer => known.clone(),
-            _ => Progress { offer: offer.clone(), next: Some(0), unverified: None },
+            _ => CrlFetchProgress { offer: offer.clone(), next: Some(0), unverified: None },
         }
     }
 
@@ -96,17 +96,17 @@ impl Fetched {
 
 /// What a member has done with the lists in one response.
 #[derive(PartialEq, Debug)]
-pub struct Taken {
+pub struct CrlFetchOutcome {
     pub has_news: bool,
     /// Why one of the lists was left out.
-    pub refused: Option<ListError>,
+    pub refused: Option<CrlError>,
 }
 
 /// Offering lists.
-impl Credentials {
+impl TlsCredentials {
     /// Identifies the CAs in `tls.ca`.
     pub fn trusted_cas(&self) -> String {
-        self.ready().material.trusted_cas.clone()
+        self.active().material.trusted_cas.clone()
     }
 
     /// Identifies all lists that this member offers. Empty if there are none.
@@ -131,14 +131,14 @@ impl Credentials {
 }
 
 /// Taking lists.
-impl Credentials {
+impl TlsCredentials {
     /// Returns the offer in the `report` of `member`, unless this member has fetched all of it.
-    pub fn open_offer(&self, member: &Name, report: &proto::Member) -> Option<Offer> {
-        Offer::in_report(report).filter(|offer| self.next_request(member, offer).is_some())
+    pub fn open_offer(&self, member: &Name, report: &proto::Member) -> Option<PeerCrlOffer> {
+        PeerCrlOffer::in_report(report).filter(|offer| self.next_request(member, offer).is_some())
     }
 
     /// Returns `None` if nothing of `offer` is left to fetch.
-    pub fn next_request(&self, member: &Name, offer: &Offer) -> Option<RevocationListRequest> {
+    pub fn next_request(&self, member: &Name, offer: &PeerCrlOffer) -> Option<RevocationListRequest> {
         if self.offered.lock().covers(offer) {
             return None;
         }
@@ -151,13 +151,13 @@ impl Credentials {
     ///
     /// The work that depends on all lists waits for the last response, or for one without news. So after news, the caller has to
     /// ask for the next lists, or to call [`Self::abandon_fetch`].
-    pub fn take_lists(&self, member: &Name, offer: &Offer, answer: RevocationList) -> Taken {
+    pub fn take_lists(&self, member: &Name, offer: &PeerCrlOffer, answer: RevocationList) -> CrlFetchOutcome {
         let _changing = self.changing.lock();
         let mut progress = self.fetched.lock().progress(member, offer);
         let count = u32::try_from(answer.page.len()).ok().filter(|count| answer.has_more && *count > 0);
         progress.next = count.and_then(|count| progress.next?.checked_add(count));
 
-        let ready = self.ready();
+        let ready = self.active();
         let known = ready.material.revocations();
         let mut refused = None;
         let mut verified = Vec::new();
@@ -166,20 +166,20 @@ impl Credentials {
                 Ok(list) if known.can_verify(&list) => verified.push(list),
                 Ok(list) if known.is_stricter(&list) => {
                     progress.unverified = Some(list.issuer.clone());
-                    refused = Some(ListError::Unverified(list.issuer.clone()));
+                    refused = Some(CrlError::Unverified(list.issuer.clone()));
                 }
                 Ok(_) => {}
                 Err(why) => refused = Some(why),
             }
         }
         let Some(has_news) = logged(self.add_lists(verified)) else {
-            return Taken { has_news: false, refused };
+            return CrlFetchOutcome { has_news: false, refused };
         };
         if !has_news || progress.next.is_none() {
             logged(self.settle_lists());
         }
         self.fetched.lock().0.insert(member.clone(), progress);
-        Taken { has_news, refused }
+        CrlFetchOutcome { has_news, refused }
     }
 
     /// Offers and saves the lists that have arrived from a member which has stopped responding.
@@ -190,7 +190,7 @@ impl Credentials {
 
     /// Returns the issuer of a list that `member` uses and this member cannot verify, so that it admits a revoked certificate.
     pub fn unverified_issuer(&self, member: &Name, report: &proto::Member) -> Option<String> {
-        self.fetched.lock().progress(member, &Offer::in_report(report)?).unverified
+        self.fetched.lock().progress(member, &PeerCrlOffer::in_report(report)?).unverified
     }
 }
 

@@ -11,12 +11,12 @@ use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
-use super::Credentials;
-use crate::tls::error::LoadError;
-use crate::tls::lists::{List, fingerprint};
-use crate::tls::revocations::{KEPT_MAX_MIB, Revocations};
-use crate::tls::shown::{DescribedList, describe_list};
-use vipd_config::file::{self, Version};
+use super::TlsCredentials;
+use crate::tls::error::TlsLoadError;
+use crate::tls::lists::{ParsedCrl, fingerprint};
+use crate::tls::revocations::{CrlStore, KEPT_MAX_MIB};
+use crate::tls::shown::{CrlDetails, describe_list};
+use vipd_config::file::{self, FileVersion};
 
 /// The file with all lists.
 const HISTORY: &str = "revocation-history.pem";
@@ -29,35 +29,35 @@ const NEWEST: &str = "revocation-lists.pem";
 const READ_MAX_BYTES: u64 = (4 * KEPT_MAX_MIB as u64) << 20;
 
 /// Describes the lists that vipd has kept in `data_dir`. A missing file or a damaged list is skipped, as when vipd starts.
-pub fn kept_lists(data_dir: &Path) -> Vec<DescribedList> {
+pub fn kept_lists(data_dir: &Path) -> Vec<CrlDetails> {
     let mut described = Vec::new();
     for file in [HISTORY, NEWEST].into_iter().flat_map(|name| File::open(data_dir.join(name))) {
         let ders = CertificateRevocationListDer::pem_reader_iter(file.take(READ_MAX_BYTES)).flatten();
-        described.extend(ders.flat_map(List::parse).flat_map(|list| describe_list(&list.der)));
+        described.extend(ders.flat_map(ParsedCrl::parse).flat_map(|list| describe_list(&list.der)));
     }
     described
 }
 
 /// The first line of a file with these lists. Without it, a file that is cut between two lists would look sound.
-fn header<'a>(lists: impl IntoIterator<Item = &'a Arc<List>>) -> String {
+fn header<'a>(lists: impl IntoIterator<Item = &'a Arc<ParsedCrl>>) -> String {
     format!("checksum {}\n", fingerprint(lists.into_iter().map(|list| list.fingerprint.as_bytes())))
 }
 
 /// Identifies the content of the history file, so that vipd need not read the file to tell whether it is up to date.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Saved {
+pub(super) struct SavedCrlVersion {
     header: String,
-    version: Option<Version>,
+    version: Option<FileVersion>,
 }
 
-struct Contents {
+struct CrlFileContents {
     /// The undamaged lists.
-    lists: Vec<Arc<List>>,
-    condition: Condition,
+    lists: Vec<Arc<ParsedCrl>>,
+    integrity: CrlFileIntegrity,
 }
 
 #[derive(PartialEq, Eq)]
-enum Condition {
+enum CrlFileIntegrity {
     /// The checksum matches.
     Intact,
     /// The file is from a release before 0.12, which writes no checksum, and shows no damage.
@@ -65,7 +65,7 @@ enum Condition {
     Damaged,
 }
 
-fn read(path: &Path, known: &Revocations) -> io::Result<Contents> {
+fn read(path: &Path, known: &CrlStore) -> io::Result<CrlFileContents> {
     let mut reader = BufReader::new(File::open(path)?);
     let beginning = reader.fill_buf()?.to_vec();
     let mut lists = Vec::new();
@@ -75,37 +75,40 @@ fn read(path: &Path, known: &Revocations) -> io::Result<Contents> {
         lists.extend(der.ok().and_then(|der| known.parse(der).ok()));
     }
     if lists.len() == blocks && beginning.starts_with(header(&lists).as_bytes()) {
-        return Ok(Contents { lists, condition: Condition::Intact });
+        return Ok(CrlFileContents { lists, integrity: CrlFileIntegrity::Intact });
     }
     // The damage may have changed a serial number, so such a list must not revoke anything.
     lists.retain(|list| !known.has_false_signature(list));
     let is_plausible = lists.len() == blocks && beginning.starts_with(b"-----BEGIN X509 CRL-----");
-    Ok(Contents { lists, condition: if is_plausible { Condition::Plausible } else { Condition::Damaged } })
+    Ok(CrlFileContents {
+        lists,
+        integrity: if is_plausible { CrlFileIntegrity::Plausible } else { CrlFileIntegrity::Damaged },
+    })
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Adds the lists that an earlier process has kept. Damage prevents no start, because the other members provide the lists
     /// again. Fails if a list revokes this member's certificate.
-    pub(super) fn restore_lists(&mut self, data_dir: &Path) -> Result<(), LoadError> {
+    pub(super) fn restore_lists(&mut self, data_dir: &Path) -> Result<(), TlsLoadError> {
         let history = data_dir.join(HISTORY);
         let damage = self.restore_from(&history)?;
         let earlier_damage = self.restore_from(&data_dir.join(NEWEST))?;
         // The history has all lists of the earlier file, which vipd never repairs.
         self.damage = if history.exists() { damage } else { damage.or(earlier_damage) };
         self.settle_lists()?;
-        self.ready().material.refuse_own_revocation(&self.files)
+        self.active().material.refuse_own_revocation(&self.files)
     }
 
     /// Returns a warning if the file at `path` may have lost a list.
-    fn restore_from(&self, path: &Path) -> Result<Option<String>, LoadError> {
-        let version = Version::of(path);
-        let fault = match read(path, self.ready().material.revocations()) {
-            Ok(Contents { lists, condition }) => {
-                if condition == Condition::Intact {
-                    *self.saved.lock() = Some(Saved { header: header(&lists), version });
+    fn restore_from(&self, path: &Path) -> Result<Option<String>, TlsLoadError> {
+        let version = FileVersion::of(path);
+        let fault = match read(path, self.active().material.revocations()) {
+            Ok(CrlFileContents { lists, integrity: condition }) => {
+                if condition == CrlFileIntegrity::Intact {
+                    *self.saved.lock() = Some(SavedCrlVersion { header: header(&lists), version });
                 }
                 self.add_lists(lists)?;
-                if condition != Condition::Damaged {
+                if condition != CrlFileIntegrity::Damaged {
                     return Ok(None);
                 }
                 "is damaged".to_owned()
@@ -122,8 +125,8 @@ impl Credentials {
     /// Writes the lists to `data_dir`, unless they are there already.
     pub fn save_lists(&self, data_dir: &Path) -> io::Result<()> {
         let path = data_dir.join(HISTORY);
-        let lists: Vec<Arc<List>> = self.ready().material.revocations().all().cloned().collect();
-        let wanted = Saved { header: header(&lists), version: Version::of(&path) };
+        let lists: Vec<Arc<ParsedCrl>> = self.active().material.revocations().all().cloned().collect();
+        let wanted = SavedCrlVersion { header: header(&lists), version: FileVersion::of(&path) };
         let mut saved = self.saved.lock();
         if saved.as_ref() == Some(&wanted) || (lists.is_empty() && wanted.version.is_none()) {
             return Ok(());
@@ -132,13 +135,13 @@ impl Credentials {
             file.write_all(wanted.header.as_bytes())?;
             lists.iter().try_for_each(|list| file.write_all(in_pem(list).as_bytes()))
         })?;
-        *saved = Some(Saved { version: Version::of(&path), ..wanted });
+        *saved = Some(SavedCrlVersion { version: FileVersion::of(&path), ..wanted });
         Ok(())
     }
 
     /// Returns true if the lists take more than [`KEPT_WARNING_MIB`](crate::tls::KEPT_WARNING_MIB).
     pub fn keeps_too_many_lists(&self) -> bool {
-        self.ready().material.revocations().is_near_limit()
+        self.active().material.revocations().is_near_limit()
     }
 
     /// Returns a receiver that is notified after each reload, and whenever there are new lists to save.
@@ -147,6 +150,6 @@ impl Credentials {
     }
 }
 
-fn in_pem(list: &List) -> String {
+fn in_pem(list: &ParsedCrl) -> String {
     pem::encode(&pem::Pem::new("X509 CRL", list.der.to_vec()))
 }

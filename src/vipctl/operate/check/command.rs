@@ -14,8 +14,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
-use vipctl_common::error::{Error, Kind};
-use vipd_health::external::protocol::{Outcome, printable};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_health::external::protocol::{ExternalCheckOutcome, printable};
 
 /// How much of the output is kept. Only its first line is used.
 const OUTPUT_MAX_BYTES: usize = 4096;
@@ -29,7 +29,7 @@ pub(super) struct CheckCommand {
 
 /// Why a run has failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum CheckCommandError {
     #[error("the command cannot be run: {0}")]
     Io(#[from] io::Error),
     #[error("the command is neither a program nor a script that begins with #!")]
@@ -44,33 +44,39 @@ enum Failure {
 
 impl CheckCommand {
     /// Creates the command. Returns a usage error if the program is missing or not executable.
-    pub(super) fn new(words: Vec<OsString>) -> Result<Self, Error> {
+    pub(super) fn new(words: Vec<OsString>) -> Result<Self, CliError> {
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
         if !can_be_run(&program) {
             let cause = format!("\"{}\" is not a program that this user may run", program.display());
             let next = "correct the path, or its owner and mode (chmod 755); for a shell command write -- sh -c 'COMMAND'";
-            return Err(Error::new(Kind::Usage, cause, next));
+            return Err(CliError::new(CliErrorKind::Usage, cause, next));
         }
         Ok(Self { program, arguments: words.collect(), child: None })
     }
 
     /// Runs the command once, with `limit` as its timeout. Dropping the future kills the command.
-    pub(super) async fn run(&mut self, limit: Duration) -> Outcome {
-        let mut output = Output::default();
-        let Err(failure) = self.try_run(limit, &mut output).await else { return Outcome::Passed };
+    pub(super) async fn run(&mut self, limit: Duration) -> ExternalCheckOutcome {
+        let mut output = CapturedOutput::default();
+        let Err(failure) = self.try_run(limit, &mut output).await else {
+            return ExternalCheckOutcome::Passed;
+        };
         let line = output.first_line().map_or_default(|line| format!(": {line}"));
         let reason = printable(&format!("{failure}{line}"));
         match failure {
-            Failure::TimedOut(_) => Outcome::TimedOut { reason },
-            _ => Outcome::Failed { reason },
+            CheckCommandError::TimedOut(_) => ExternalCheckOutcome::TimedOut { reason },
+            _ => ExternalCheckOutcome::Failed { reason },
         }
     }
 
-    async fn try_run(&mut self, limit: Duration, output: &mut Output) -> Result<(), Failure> {
+    async fn try_run(
+        &mut self,
+        limit: Duration,
+        output: &mut CapturedOutput,
+    ) -> Result<(), CheckCommandError> {
         let deadline = Instant::now() + limit;
         if let Some(previous) = &mut self.child {
-            timeout_at(deadline, previous.wait()).await.map_err(|_| Failure::Stuck)??;
+            timeout_at(deadline, previous.wait()).await.map_err(|_| CheckCommandError::Stuck)??;
         }
         let (child, mut pipe) = self.spawn()?;
         let child = self.child.insert(child);
@@ -85,19 +91,21 @@ impl CheckCommand {
         };
         let status = timeout_at(deadline, exited).await;
         output.read_rest(&pipe);
-        let status = status.map_err(|_| Failure::TimedOut(limit))??;
-        if status.success() { Ok(()) } else { Err(Failure::Status(status)) }
+        let status = status.map_err(|_| CheckCommandError::TimedOut(limit))??;
+        if status.success() { Ok(()) } else { Err(CheckCommandError::Status(status)) }
     }
 
     /// Starts the command. The returned pipe carries both its standard output and its standard error.
-    fn spawn(&self) -> Result<(Child, pipe::Receiver), Failure> {
+    fn spawn(&self) -> Result<(Child, pipe::Receiver), CheckCommandError> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         match command.process_group(0).spawn() {
             Ok(child) => Ok((child, reader)),
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => Err(Failure::NoInterpreter),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
+                Err(CheckCommandError::NoInterpreter)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -133,9 +141,9 @@ impl Drop for ProcessGroup {
 
 /// The beginning of a command's output.
 #[derive(Default)]
-struct Output(Vec<u8>);
+struct CapturedOutput(Vec<u8>);
 
-impl Output {
+impl CapturedOutput {
     /// Reads until EOF, so that the command never blocks on a full pipe. Cancel-safe.
     async fn read_to_end(&mut self, pipe: &mut pipe::Receiver) {
         let mut chunk = [0; OUTPUT_MAX_BYTES];

@@ -6,83 +6,87 @@
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use serde::Serialize;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{json, render};
-use vipd_health::external::protocol::Outcome;
+use vipd_health::external::protocol::ExternalCheckOutcome;
 
 /// The capacity of the writer thread's queue, in lines. If the thread stalls, a flapping check fills the queue within a
 /// minute.
 const QUEUE_MAX: usize = 64;
 
-pub(super) struct Log {
-    output: Output,
-    lines: SyncSender<Line>,
+pub(super) struct CheckerLog {
+    output: OutputFormat,
+    lines: SyncSender<CheckerLogLine>,
     /// The most recently logged state.
-    state: Option<State>,
+    state: Option<CheckerState>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum CheckerState {
     Passing,
     Failing,
     Disconnected,
 }
 
-enum Line {
+enum CheckerLogLine {
     Stdout(String),
     Stderr(String),
 }
 
 /// The JSON record that is printed when the check's outcome changes.
 #[derive(Serialize)]
-struct Change<'a> {
+struct CheckResultOutput<'a> {
     name: &'a str,
     passed: bool,
     reason: &'a str,
 }
 
-impl Log {
-    pub(super) fn start(output: Output) -> Result<Self, Error> {
+impl CheckerLog {
+    pub(super) fn start(output: OutputFormat) -> Result<Self, CliError> {
         let (lines, queue) = sync_channel(QUEUE_MAX);
         let write = move || {
             for line in queue {
                 match line {
-                    Line::Stdout(text) => console::say_last(&text),
-                    Line::Stderr(text) => console::complain(&text),
+                    CheckerLogLine::Stdout(text) => console::say_last(&text),
+                    CheckerLogLine::Stderr(text) => console::complain(&text),
                 }
             }
         };
         match std::thread::Builder::new().spawn(write) {
             Ok(_) => Ok(Self { output, lines, state: None }),
-            Err(error) => {
-                Err(Error::new(Kind::Failed, format!("cannot start a thread: {error}"), "try again"))
-            }
+            Err(error) => Err(CliError::new(
+                CliErrorKind::Failed,
+                format!("cannot start a thread: {error}"),
+                "try again",
+            )),
         }
     }
 
-    pub(super) fn outcome(&mut self, name: &str, outcome: &Outcome) {
+    pub(super) fn outcome(&mut self, name: &str, outcome: &ExternalCheckOutcome) {
         let (state, reason) = match outcome {
-            Outcome::Passed => (State::Passing, ""),
-            Outcome::Failed { reason } | Outcome::TimedOut { reason } => (State::Failing, reason.as_str()),
+            ExternalCheckOutcome::Passed => (CheckerState::Passing, ""),
+            ExternalCheckOutcome::Failed { reason } | ExternalCheckOutcome::TimedOut { reason } => {
+                (CheckerState::Failing, reason.as_str())
+            }
         };
-        let passed = state == State::Passing;
+        let passed = state == CheckerState::Passing;
         let text = match self.output {
-            Output::Table if passed => format!("check {name} passes\n"),
-            Output::Table => format!("check {name} fails: {reason}\n"),
-            Output::Json => json::line(&Change { name, passed, reason }).unwrap_or_default(),
+            OutputFormat::Table if passed => format!("check {name} passes\n"),
+            OutputFormat::Table => format!("check {name} fails: {reason}\n"),
+            OutputFormat::Json => json::line(&CheckResultOutput { name, passed, reason }).unwrap_or_default(),
         };
-        self.print_change(state, Line::Stdout(text));
+        self.print_change(state, CheckerLogLine::Stdout(text));
     }
 
-    pub(super) fn outage(&mut self, error: &Error) {
+    pub(super) fn outage(&mut self, error: &CliError) {
         self.print_change(
-            State::Disconnected,
-            Line::Stderr(error.in_words(render::Width::of(std::io::stderr()))),
+            CheckerState::Disconnected,
+            CheckerLogLine::Stderr(error.in_words(render::TerminalWidth::of(std::io::stderr()))),
         );
     }
 
-    fn print_change(&mut self, state: State, line: Line) {
+    fn print_change(&mut self, state: CheckerState, line: CheckerLogLine) {
         if self.state.replace(state) != Some(state) {
             let _ = self.lines.try_send(line);
         }

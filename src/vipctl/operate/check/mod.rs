@@ -15,13 +15,13 @@ use std::time::Duration;
 use clap::Args;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
-use vipctl_common::error::{Error, Kind};
-use vipctl_admin_client::Global;
+use vipctl_admin_client::GlobalArguments;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::check_socket_beside;
-use vipd_health::external::protocol::{Connection, Hello, Refusal, Request};
+use vipd_health::external::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, CheckerRequest};
 
 use self::command::CheckCommand;
-use self::log::Log;
+use self::log::CheckerLog;
 
 /// The delay between connection attempts. A freshly started vipd gives its checkers five seconds to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,7 +43,7 @@ Examples:
   vipctl check --name https -- curl -fsSk -o /dev/null https://127.0.0.1/healthz
 
 The unit vipd-check@NAME runs /etc/vipd/checks/NAME in this way.")]
-pub struct Arguments {
+pub struct CheckArguments {
     /// The NAME of [health.checks.NAME] in vipd.toml [default: the only check there]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -52,16 +52,17 @@ pub struct Arguments {
     command: Vec<OsString>,
 }
 
-pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(global: &GlobalArguments, arguments: CheckArguments) -> Result<ExitCode, CliError> {
     let socket = socket(&global.endpoints)?;
     let command = CheckCommand::new(arguments.command)?;
     let listen = |kind| {
         signal(kind).map_err(|error| {
-            Error::new(Kind::Failed, format!("cannot wait for signals: {error}"), "try again")
+            CliError::new(CliErrorKind::Failed, format!("cannot wait for signals: {error}"), "try again")
         })
     };
     let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
-    let mut checker = Checker { name: arguments.name, command, log: Log::start(global.output)? };
+    let mut checker =
+        ExternalCheckRunner { name: arguments.name, command, log: CheckerLog::start(global.output)? };
     tokio::select! {
         // Poll the signals first. The same signal may also have killed the command, which must not be reported as a
         // failed check.
@@ -73,7 +74,7 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
 }
 
 /// Returns the path of the member's socket for checkers. `endpoints` must be a single `unix:` endpoint.
-fn socket(endpoints: &[String]) -> Result<PathBuf, Error> {
+fn socket(endpoints: &[String]) -> Result<PathBuf, CliError> {
     if let [endpoint] = endpoints
         && let Some(path) = endpoint.trim().strip_prefix("unix:")
         && let Some(socket) = check_socket_beside(Path::new(path.trim_prefix("//")))
@@ -81,67 +82,71 @@ fn socket(endpoints: &[String]) -> Result<PathBuf, Error> {
         return Ok(socket);
     }
     let cause = format!("a check reports to one member on this host, not to {}", endpoints.join(", "));
-    Err(Error::new(
-        Kind::Usage,
+    Err(CliError::new(
+        CliErrorKind::Usage,
         cause,
         "name that member's admin.socket: --endpoint unix:/run/vipd/admin.sock",
     ))
 }
 
-struct Checker {
+struct ExternalCheckRunner {
     name: Option<String>,
     command: CheckCommand,
-    log: Log,
+    log: CheckerLog,
 }
 
 /// The reason why a connection to vipd was closed.
-enum Disconnect {
-    Refused(Refusal),
+enum CheckerDisconnectReason {
+    Refused(CheckerRefusal),
     Broken(io::Error),
 }
 
-impl From<io::Error> for Disconnect {
+impl From<io::Error> for CheckerDisconnectReason {
     fn from(error: io::Error) -> Self {
         Self::Broken(error)
     }
 }
 
-impl Checker {
+impl ExternalCheckRunner {
     /// Serves vipd's requests, and reconnects whenever the connection breaks. Returns only if this checker is not
     /// allowed to report.
-    async fn run(&mut self, socket: &Path) -> Error {
+    async fn run(&mut self, socket: &Path) -> CliError {
         let mut denials = 0;
         loop {
             let Err(disconnect) = self.serve(socket).await;
             let error = match disconnect {
-                Disconnect::Broken(error) => error,
-                Disconnect::Refused(Refusal { is_wrong_name, cause, next }) => {
-                    return Error::new(if is_wrong_name { Kind::Usage } else { Kind::Refused }, cause, next);
+                CheckerDisconnectReason::Broken(error) => error,
+                CheckerDisconnectReason::Refused(CheckerRefusal { is_wrong_name, cause, next }) => {
+                    return CliError::new(
+                        if is_wrong_name { CliErrorKind::Usage } else { CliErrorKind::Refused },
+                        cause,
+                        next,
+                    );
                 }
             };
             let cause = format!("cannot report to vipd at {}: {error}", socket.display());
             denials = if error.kind() == ErrorKind::PermissionDenied { denials + 1 } else { 0 };
             if denials >= DENIALS_MAX {
-                return Error::new(
-                    Kind::Unreachable,
+                return CliError::new(
+                    CliErrorKind::Unreachable,
                     cause,
                     "let this user enter the socket's directory (mode 0751)",
                 );
             }
             let next = "the checker keeps trying; see systemctl status vipd, and restart vipd if it is older than vipctl";
-            self.log.outage(&Error::new(Kind::Unreachable, cause, next));
+            self.log.outage(&CliError::new(CliErrorKind::Unreachable, cause, next));
             tokio::time::sleep(RECONNECT_INTERVAL).await;
         }
     }
 
     /// Answers vipd's requests on one connection.
-    async fn serve(&mut self, socket: &Path) -> Result<Infallible, Disconnect> {
-        let mut connection = Connection::new(UnixStream::connect(socket).await?);
-        connection.send(&Hello { name: self.name.clone() }).await?;
+    async fn serve(&mut self, socket: &Path) -> Result<Infallible, CheckerDisconnectReason> {
+        let mut connection = CheckerConnection::new(UnixStream::connect(socket).await?);
+        connection.send(&CheckerHello { name: self.name.clone() }).await?;
         loop {
             let (name, timeout) = match connection.receive().await? {
-                Request::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
-                Request::Refuse(refusal) => return Err(Disconnect::Refused(refusal)),
+                CheckerRequest::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
+                CheckerRequest::Refuse(refusal) => return Err(CheckerDisconnectReason::Refused(refusal)),
             };
             // Remember the check's name for reconnects. Omitting the name would be ambiguous if a reload added a second
             // check.
@@ -150,7 +155,7 @@ impl Checker {
                 outcome = self.command.run(timeout) => outcome,
                 // vipd sends nothing during a run, so this read completes only if vipd has disconnected. Abandon the
                 // run, so that the checker can reconnect in time when vipd restarts.
-                ended = connection.receive::<Request>() => {
+                ended = connection.receive::<CheckerRequest>() => {
                     return Err(ended.err().unwrap_or_else(|| io::Error::other("unexpected request")).into());
                 }
             };

@@ -32,14 +32,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub(super) struct Frontend {
+pub(super) struct DrillFrontend {
     pub address: SocketAddr,
     /// The path for HTTP GET requests. If `None`, the clients only open TCP connections.
     pub path: Option<PathAndQuery>,
 }
 
 #[derive(Default, Serialize)]
-pub(super) struct Seen {
+pub(super) struct DrillConnectionStats {
     pub new_answered: u64,
     pub new_failed: u64,
     /// The number of new connections that failed because their SYN got no response.
@@ -63,7 +63,7 @@ pub(super) struct Seen {
 
 /// Why a connection has failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum DrillConnectionError {
     #[error("no answer to a new connection within {} s", PATIENCE.as_secs())]
     Unanswered,
     #[error("an open connection hung: no answer within {} s", PATIENCE.as_secs())]
@@ -74,19 +74,19 @@ pub(super) enum Failure {
     Other(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for DrillConnectionError {
     fn from(error: io::Error) -> Self {
         Self::of_open_connection(&error)
     }
 }
 
-impl From<hyper::Error> for Failure {
+impl From<hyper::Error> for DrillConnectionError {
     fn from(error: hyper::Error) -> Self {
         Self::of_open_connection(&error)
     }
 }
 
-impl Failure {
+impl DrillConnectionError {
     fn of_open_connection(error: &(dyn std::error::Error + 'static)) -> Self {
         let mut chain = std::iter::successors(Some(error), |error| error.source());
         match chain.find_map(|error| error.downcast_ref::<io::Error>()).map(io::Error::kind) {
@@ -102,43 +102,43 @@ impl Failure {
 }
 
 /// One new connection.
-pub(super) struct Attempt {
+pub(super) struct DrillConnectionAttempt {
     pub began: Instant,
-    pub result: Result<Duration, Failure>,
+    pub result: Result<Duration, DrillConnectionError>,
 }
 
-pub(super) enum Outcome {
-    New(Result<Duration, Failure>),
-    Held(Result<Fate, Failure>),
+pub(super) enum DrillConnectionOutcome {
+    New(Result<Duration, DrillConnectionError>),
+    Held(Result<HeldConnectionEnd, DrillConnectionError>),
 }
 
-pub(super) enum Fate {
+pub(super) enum HeldConnectionEnd {
     Kept,
     Closed,
 }
 
 /// Tracks how many held connections have terminated, and whether any of them broke.
 #[derive(Default)]
-struct Held {
+struct HeldConnectionTally {
     ended: usize,
     has_broken: bool,
 }
 
-pub(super) struct Clients {
+pub(super) struct DrillClients {
     stop: watch::Sender<()>,
-    held: watch::Sender<Held>,
-    tasks: JoinSet<Vec<Outcome>>,
+    held: watch::Sender<HeldConnectionTally>,
+    tasks: JoinSet<Vec<DrillConnectionOutcome>>,
 }
 
-impl Clients {
-    pub(super) fn start(frontend: &Frontend) -> Self {
+impl DrillClients {
+    pub(super) fn start(frontend: &DrillFrontend) -> Self {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
         let attempts = frontend.clone().open_connections(stopped.clone());
         tasks.spawn(async {
-            attempts.await.into_iter().map(|attempt| Outcome::New(attempt.result)).collect()
+            attempts.await.into_iter().map(|attempt| DrillConnectionOutcome::New(attempt.result)).collect()
         });
-        let held = watch::Sender::new(Held::default());
+        let held = watch::Sender::new(HeldConnectionTally::default());
         for _ in 0..HELD {
             let (frontend, stopped, held) = (frontend.clone(), stopped.clone(), held.clone());
             tasks.spawn(async move {
@@ -147,7 +147,7 @@ impl Clients {
                     held.ended += 1;
                     held.has_broken |= fate.is_err();
                 });
-                vec![Outcome::Held(fate)]
+                vec![DrillConnectionOutcome::Held(fate)]
             });
         }
         Self { stop, held, tasks }
@@ -161,60 +161,65 @@ impl Clients {
     }
 
     /// Stops the clients, waits for their in-flight connections, and returns the totals.
-    pub(super) async fn finish(self) -> Seen {
+    pub(super) async fn finish(self) -> DrillConnectionStats {
         drop(self.stop);
-        let mut seen = Seen::default();
+        let mut seen = DrillConnectionStats::default();
         self.tasks.join_all().await.into_iter().flatten().for_each(|outcome| seen.count(outcome));
         seen
     }
 }
 
-impl Seen {
-    pub(super) fn count(&mut self, outcome: Outcome) {
-        if let Outcome::New(Err(why)) | Outcome::Held(Err(why)) = &outcome {
+impl DrillConnectionStats {
+    pub(super) fn count(&mut self, outcome: DrillConnectionOutcome) {
+        if let DrillConnectionOutcome::New(Err(why)) | DrillConnectionOutcome::Held(Err(why)) = &outcome {
             self.first_failure.get_or_insert_with(|| why.to_string());
         }
         match outcome {
-            Outcome::New(Ok(took)) => {
+            DrillConnectionOutcome::New(Ok(took)) => {
                 self.new_answered += 1;
                 self.slowest_ms = self.slowest_ms.max(took.as_secs_f64() * 1e3);
             }
-            Outcome::New(Err(why)) => {
+            DrillConnectionOutcome::New(Err(why)) => {
                 self.new_failed += 1;
-                self.new_unanswered += u64::from(matches!(why, Failure::Unanswered));
+                self.new_unanswered += u64::from(matches!(why, DrillConnectionError::Unanswered));
             }
-            Outcome::Held(Ok(Fate::Kept)) => self.held_kept += 1,
-            Outcome::Held(Ok(Fate::Closed)) => self.held_closed += 1,
-            Outcome::Held(Err(why)) => {
+            DrillConnectionOutcome::Held(Ok(HeldConnectionEnd::Kept)) => self.held_kept += 1,
+            DrillConnectionOutcome::Held(Ok(HeldConnectionEnd::Closed)) => self.held_closed += 1,
+            DrillConnectionOutcome::Held(Err(why)) => {
                 self.held_broken += 1;
-                self.held_reset += u64::from(matches!(why, Failure::Reset));
-                self.held_hung += u64::from(matches!(why, Failure::Hung));
-                self.held_unanswered += u64::from(matches!(why, Failure::Unanswered));
+                self.held_reset += u64::from(matches!(why, DrillConnectionError::Reset));
+                self.held_hung += u64::from(matches!(why, DrillConnectionError::Hung));
+                self.held_unanswered += u64::from(matches!(why, DrillConnectionError::Unanswered));
             }
         }
     }
 }
 
-impl Frontend {
+impl DrillFrontend {
     /// Opens one connection, and sends a request if `path` is set. Returns the elapsed time.
-    pub(super) async fn try_once(&self) -> Result<Duration, Failure> {
+    pub(super) async fn try_once(&self) -> Result<Duration, DrillConnectionError> {
         let began = Instant::now();
         let stream = self.connect().await?;
         if let Some(path) = &self.path {
             let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
-            timeout_at(began + PATIENCE, self.get(&mut sender, path)).await.map_err(|_| Failure::Hung)??;
+            timeout_at(began + PATIENCE, self.get(&mut sender, path))
+                .await
+                .map_err(|_| DrillConnectionError::Hung)??;
         }
         Ok(began.elapsed())
     }
 
-    pub(super) async fn connect(&self) -> Result<TcpStream, Failure> {
+    pub(super) async fn connect(&self) -> Result<TcpStream, DrillConnectionError> {
         let connected = timeout(PATIENCE, TcpStream::connect(self.address)).await;
-        connected.map_err(|_| Failure::Unanswered)?.map_err(Failure::other)
+        connected.map_err(|_| DrillConnectionError::Unanswered)?.map_err(DrillConnectionError::other)
     }
 
     /// Opens new connections until `stopped` changes. Returns them in the order of their start.
-    pub(super) async fn open_connections(self, mut stopped: watch::Receiver<()>) -> Vec<Attempt> {
+    pub(super) async fn open_connections(
+        self,
+        mut stopped: watch::Receiver<()>,
+    ) -> Vec<DrillConnectionAttempt> {
         let (mut running, mut pace) = (JoinSet::new(), tokio::time::interval(NEW_INTERVAL));
         pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut attempts = Vec::new();
@@ -224,7 +229,7 @@ impl Frontend {
                 Some(Ok(attempt)) = running.join_next() => attempts.push(attempt),
                 _ = pace.tick() => {
                     let (frontend, began) = (self.clone(), Instant::now());
-                    running.spawn(async move { Attempt { began, result: frontend.try_once().await } });
+                    running.spawn(async move { DrillConnectionAttempt { began, result: frontend.try_once().await } });
                 }
             }
         }
@@ -233,7 +238,7 @@ impl Frontend {
         attempts
     }
 
-    async fn hold(&self, stopped: watch::Receiver<()>) -> Result<Fate, Failure> {
+    async fn hold(&self, stopped: watch::Receiver<()>) -> Result<HeldConnectionEnd, DrillConnectionError> {
         self.hold_open(self.connect().await?, stopped).await
     }
 
@@ -242,7 +247,7 @@ impl Frontend {
         &self,
         stream: TcpStream,
         stopped: watch::Receiver<()>,
-    ) -> Result<Fate, Failure> {
+    ) -> Result<HeldConnectionEnd, DrillConnectionError> {
         match &self.path {
             Some(path) => self.hold_by_requests(stream, path, stopped).await,
             None => hold_by_keepalives(stream, stopped).await,
@@ -254,28 +259,34 @@ impl Frontend {
         stream: TcpStream,
         path: &PathAndQuery,
         mut stopped: watch::Receiver<()>,
-    ) -> Result<Fate, Failure> {
+    ) -> Result<HeldConnectionEnd, DrillConnectionError> {
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let connection = tokio::spawn(connection);
         let mut is_last = false;
         // `ready` fails if the connection was closed between two requests.
         while sender.ready().await.is_ok() {
-            timeout(PATIENCE, self.get(&mut sender, path)).await.map_err(|_| Failure::Hung)??;
+            timeout(PATIENCE, self.get(&mut sender, path))
+                .await
+                .map_err(|_| DrillConnectionError::Hung)??;
             if is_last {
-                return Ok(Fate::Kept);
+                return Ok(HeldConnectionEnd::Kept);
             }
             is_last = timeout(HELD_INTERVAL, stopped.changed()).await.is_ok();
         }
-        connection.await.map_err(Failure::other)??;
-        Ok(Fate::Closed)
+        connection.await.map_err(DrillConnectionError::other)??;
+        Ok(HeldConnectionEnd::Closed)
     }
 
-    async fn get(&self, sender: &mut SendRequest<Empty<Bytes>>, path: &PathAndQuery) -> Result<(), Failure> {
+    async fn get(
+        &self,
+        sender: &mut SendRequest<Empty<Bytes>>,
+        path: &PathAndQuery,
+    ) -> Result<(), DrillConnectionError> {
         let request = Request::get(path.as_str()).header(header::HOST, self.address.to_string());
         let request = request.header(header::USER_AGENT, "vipctl-drill").body(Empty::new());
-        let response = sender.send_request(request.map_err(Failure::other)?).await?;
+        let response = sender.send_request(request.map_err(DrillConnectionError::other)?).await?;
         if response.status().is_server_error() {
-            return Err(Failure::Other(format!("the answer is {}", response.status())));
+            return Err(DrillConnectionError::Other(format!("the answer is {}", response.status())));
         }
         let mut body = response.into_body();
         while body.frame().await.transpose()?.is_some() {}
@@ -286,16 +297,16 @@ impl Frontend {
 async fn hold_by_keepalives(
     mut stream: TcpStream,
     mut stopped: watch::Receiver<()>,
-) -> Result<Fate, Failure> {
-    send_keepalives(&stream).map_err(Failure::other)?;
+) -> Result<HeldConnectionEnd, DrillConnectionError> {
+    send_keepalives(&stream).map_err(DrillConnectionError::other)?;
     let last_keepalives = async {
         let _ = stopped.changed().await;
         tokio::time::sleep(KEEPALIVE + PATIENCE).await;
     };
     let mut greeting = tokio::io::sink();
     tokio::select! {
-        ended = tokio::io::copy(&mut stream, &mut greeting) => Ok(ended.map(|_| Fate::Closed)?),
-        () = last_keepalives => Ok(Fate::Kept),
+        ended = tokio::io::copy(&mut stream, &mut greeting) => Ok(ended.map(|_| HeldConnectionEnd::Closed)?),
+        () = last_keepalives => Ok(HeldConnectionEnd::Kept),
     }
 }
 

@@ -15,18 +15,18 @@ use std::time::Duration;
 use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::duration;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{self, TableColumn};
 use vipd_api::proto::Status;
 use vipd_api::relay::targets;
 use vipd_api::routes::is_zonal;
 use vipd_api::words::ClusterState;
-use vipctl_common::console::{self, Output};
-use vipctl_common::duration;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{self, Column};
-use vipctl_admin_client::Client;
 
-use self::clients::Frontend;
-use self::steps::{Drill, Leg, address_of};
+use self::clients::DrillFrontend;
+use self::steps::{DrillLeg, FailoverDrill, address_of};
 
 /// Move the VIP away and back, and show what a client sees
 ///
@@ -46,7 +46,7 @@ Examples:
   vipctl drill --port 80 --endpoint https://10.0.1.10:7401 --ca ca.pem --cert operator.pem --key operator.key
   vipctl drill --port 443 --tcp --from az-a
   vipctl drill --watch 2m")]
-pub struct Arguments {
+pub struct DrillArguments {
     /// HAProxy's port
     #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
@@ -77,21 +77,25 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Page<'a> {
+struct DrillOutput<'a> {
     service: SocketAddr,
     is_elastic_ip: bool,
-    moves: &'a [Leg],
+    moves: &'a [DrillLeg],
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: DrillArguments,
+) -> Result<ExitCode, CliError> {
     let status = client.connect(client.deadline()).await?.status(client.deadline()).await?;
     let (ip, is_elastic_ip) = vip(&status, &arguments)?;
     check_options(&status, &arguments)?;
     let address = SocketAddr::new(ip, arguments.port);
-    let frontend = Frontend { address, path: (!arguments.tcp).then_some(arguments.path) };
+    let frontend = DrillFrontend { address, path: (!arguments.tcp).then_some(arguments.path) };
     let without_forwarding = targets(&status.members).filter(|(_, why)| !why.is_empty());
     let without_forwarding = without_forwarding.map(|(member, _)| member.name.clone()).collect();
-    let drill = Drill {
+    let drill = FailoverDrill {
         client,
         output,
         frontend,
@@ -116,27 +120,32 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     };
     match output {
         // JSON output must be a single value, so after a failure only the error is printed.
-        Output::Json if outcome.is_ok() => {
-            console::print_json(&Page { service: address, is_elastic_ip, moves: &legs })?
+        OutputFormat::Json if outcome.is_ok() => {
+            console::print_json(&DrillOutput { service: address, is_elastic_ip, moves: &legs })?
         }
-        Output::Table if !legs.is_empty() => console::print(&table(&legs, is_elastic_ip))?,
-        Output::Json | Output::Table => {}
+        OutputFormat::Table if !legs.is_empty() => console::print(&table(&legs, is_elastic_ip))?,
+        OutputFormat::Json | OutputFormat::Table => {}
     }
     // Moving an Elastic IP always resets connections, so in that case only require that packets reach the new member.
-    let is_clean =
-        |leg: &Leg| leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0);
+    let is_clean = |leg: &DrillLeg| {
+        leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0)
+    };
     outcome.map(|()| if legs.iter().all(is_clean) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the address that the drill connects to, and whether it is an Elastic IP.
-fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> {
+fn vip(status: &Status, arguments: &DrillArguments) -> Result<(IpAddr, bool), CliError> {
     let mut vips = status.vips.iter().filter_map(|vip| Some((address_of(vip)?, vip.allocation.is_some())));
     vips.find(|(ip, _)| arguments.vip.is_none_or(|asked| asked == *ip)).ok_or_else(|| {
-        Error::new(Kind::Usage, "the cluster does not have this VIP", "vipctl routes shows its VIPs")
+        CliError::new(
+            CliErrorKind::Usage,
+            "the cluster does not have this VIP",
+            "vipctl routes shows its VIPs",
+        )
     })
 }
 
-fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
+fn check_options(status: &Status, arguments: &DrillArguments) -> Result<(), CliError> {
     let (cause, next) = match (is_zonal(status), &arguments.to, &arguments.from) {
         (true, Some(_), _) => (
             "with zonal routing the drill drains a member, and the cluster chooses where its clients go",
@@ -148,11 +157,11 @@ fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
         ),
         _ => return Ok(()),
     };
-    Err(Error::new(Kind::Usage, cause, next))
+    Err(CliError::new(CliErrorKind::Usage, cause, next))
 }
 
 /// Refuses to run on a member's host.
-async fn check_host(status: &Status) -> Result<(), Error> {
+async fn check_host(status: &Status) -> Result<(), CliError> {
     let own = vipd_net::survey::network().await.map_or_default(|network| network.addresses);
     let is_here = |peer: &str| peer.parse::<SocketAddr>().is_ok_and(|peer| own.contains(&peer.ip()));
     let Some(member) = status.members.iter().find(|member| !member.witness && is_here(&member.peer)) else {
@@ -162,23 +171,28 @@ async fn check_host(status: &Status) -> Result<(), Error> {
         "this host is the member {}, whose own connections say nothing about the routes",
         member.name
     );
-    Err(Error::new(Kind::Refused, cause, "run it on a client's host, with --endpoint https://MEMBER:7401"))
+    Err(CliError::new(
+        CliErrorKind::Refused,
+        cause,
+        "run it on a client's host, with --endpoint https://MEMBER:7401",
+    ))
 }
 
-fn steady_owner(status: &Status) -> Result<String, Error> {
+fn steady_owner(status: &Status) -> Result<String, CliError> {
     if status.state() == ClusterState::Steady
         && let Some(owner) = &status.owner
     {
         return Ok(owner.clone());
     }
     let cause = format!("the cluster is {}, not steady", status.state);
-    Err(Error::new(Kind::Refused, cause, "vipctl status says why"))
+    Err(CliError::new(CliErrorKind::Refused, cause, "vipctl status says why"))
 }
 
-fn table(legs: &[Leg], is_elastic_ip: bool) -> String {
+fn table(legs: &[DrillLeg], is_elastic_ip: bool) -> String {
     let heads = ["NEW", "FAILED", "SLOWEST MS", "HELD", "BROKEN", "RESET", "HUNG", "EC2 MS", "ROUTE LAG MS"];
-    let columns: Vec<Column> = [Column::left("MOVE")].into_iter().chain(heads.map(Column::right)).collect();
-    let row = |Leg { moved, seen, ec2_ms, route_lag_ms, has_followed, .. }: &Leg| {
+    let columns: Vec<TableColumn> =
+        [TableColumn::left("MOVE")].into_iter().chain(heads.map(TableColumn::right)).collect();
+    let row = |DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, .. }: &DrillLeg| {
         vec![
             render::clean(&format!("{} -> {}", moved.from.as_deref().unwrap_or_default(), moved.to)),
             (seen.new_answered + seen.new_failed).to_string(),
@@ -213,6 +227,10 @@ fn table(legs: &[Leg], is_elastic_ip: bool) -> String {
     text
 }
 
-fn interrupted() -> Error {
-    Error::new(Kind::Failed, "the drill was interrupted", "vipctl routes shows where the clients are served")
+fn interrupted() -> CliError {
+    CliError::new(
+        CliErrorKind::Failed,
+        "the drill was interrupted",
+        "vipctl routes shows where the clients are served",
+    )
 }

@@ -1,28 +1,28 @@
 //! The drill with single routing. It transfers the leadership to another member, and then back.
 
 use tokio::time::{Instant, sleep, timeout_at};
+use vipctl_common::error::CliError;
 use vipd_api::problem;
 use vipd_api::proto::{Move, Problem, Status};
 use vipd_api::words::ClusterState;
-use vipctl_common::error::Error;
 
-use super::clients::Clients;
-use super::steps::{Drill, LEAD_IN, Leg, RETRY_INTERVAL, with_damage};
+use super::clients::DrillClients;
+use super::steps::{DrillLeg, FailoverDrill, LEAD_IN, RETRY_INTERVAL, with_damage};
 use crate::view;
 
 pub(super) async fn run(
-    drill: &Drill<'_>,
+    drill: &FailoverDrill<'_>,
     status: &Status,
     to: Option<String>,
     owner: String,
-    legs: &mut Vec<Leg>,
-) -> Result<(), Error> {
+    legs: &mut Vec<DrillLeg>,
+) -> Result<(), CliError> {
     let would = drill.transfer(to, true).await?;
     drill.check_resets(status, &owner, &would.warnings)?;
     for to in [would.last_move.unwrap_or_default().to, owner.clone()] {
         drill.tell(&format!("moving the VIP to {to}"));
         let leg = leg(drill, to).await;
-        legs.push(leg.map_err(|error| Error {
+        legs.push(leg.map_err(|error| CliError {
             next: format!("{}; {owner} owned the VIP before the drill", error.next),
             ..error
         })?);
@@ -30,8 +30,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-async fn leg(drill: &Drill<'_>, to: String) -> Result<Leg, Error> {
-    let clients = Clients::start(&drill.frontend);
+async fn leg(drill: &FailoverDrill<'_>, to: String) -> Result<DrillLeg, CliError> {
+    let clients = DrillClients::start(&drill.frontend);
     sleep(LEAD_IN).await;
     let moved = match move_to(drill, &to).await {
         Ok(moved) => moved,
@@ -44,7 +44,7 @@ async fn leg(drill: &Drill<'_>, to: String) -> Result<Leg, Error> {
 }
 
 /// Moves the VIP to `to`. A transfer reports the first failed call to EC2, but the new owner repeats that call.
-async fn move_to(drill: &Drill<'_>, to: &str) -> Result<Move, Error> {
+async fn move_to(drill: &FailoverDrill<'_>, to: &str) -> Result<Move, CliError> {
     let deadline = Instant::now() + drill.wait;
     match drill.transfer(Some(to.to_owned()), false).await {
         Ok(answer) => Ok(answer.last_move.unwrap_or_default()),
@@ -54,12 +54,13 @@ async fn move_to(drill: &Drill<'_>, to: &str) -> Result<Move, Error> {
 
 /// Waits until the cluster is steady, and returns its last move. Returns `None` as soon as `to` is not the owner, or
 /// lacks a permission.
-async fn until_steady_at(drill: &Drill<'_>, to: &str) -> Option<Move> {
+async fn until_steady_at(drill: &FailoverDrill<'_>, to: &str) -> Option<Move> {
     let mut session = None;
     loop {
         let status = view::look(drill.client, &mut session).await.ok()?.status;
         let is_denied = |problem: &Problem| {
-            problem.kind() == problem::Kind::PermissionDenied && problem.members.iter().any(|name| name == to)
+            problem.kind() == problem::ProblemKind::PermissionDenied
+                && problem.members.iter().any(|name| name == to)
         };
         if status.owner.as_deref() != Some(to) || status.problem_details.iter().any(is_denied) {
             return None;

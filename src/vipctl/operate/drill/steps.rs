@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render;
 use vipd_api::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
 use vipd_api::routes::elastic_ips_move;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render;
-use vipctl_admin_client::Client;
 use vipd_model::{Vip, millis};
 
-use super::causes::{self, Cause, Circumstances};
-use super::clients::{Clients, Failure, Frontend, Seen};
+use super::causes::{self, DrillFailureCause, DrillMoveConditions};
+use super::clients::{DrillClients, DrillConnectionError, DrillConnectionStats, DrillFrontend};
 use crate::view;
 
 /// How long the clients run before a move, and the minimum time that they run after the move.
@@ -30,10 +30,10 @@ pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two attempts whose success ends a measured time.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct Drill<'a> {
-    pub client: &'a Client,
-    pub output: Output,
-    pub frontend: Frontend,
+pub(super) struct FailoverDrill<'a> {
+    pub client: &'a ClusterClient,
+    pub output: OutputFormat,
+    pub frontend: DrillFrontend,
     pub is_elastic_ip: bool,
     /// The members whose forwarding does not work, according to the cluster's status.
     pub without_forwarding: Vec<String>,
@@ -43,32 +43,37 @@ pub(super) struct Drill<'a> {
 
 /// One move of the drill, and its effect on the clients' connections.
 #[derive(Serialize)]
-pub(super) struct Leg {
+pub(super) struct DrillLeg {
     #[serde(rename = "move")]
     pub moved: Move,
     #[serde(flatten)]
-    pub seen: Seen,
+    pub seen: DrillConnectionStats,
     /// The time from the first EC2 call until EC2 reported all routes as changed.
     pub ec2_ms: Option<f64>,
     /// How long packets took to follow the new route after EC2 showed it. `None` if it was not measured.
     pub route_lag_ms: Option<u64>,
     /// Whether packets followed the new route within `--wait`.
     pub has_followed: bool,
-    pub likely_causes: Vec<Cause>,
+    pub likely_causes: Vec<DrillFailureCause>,
 }
 
-impl Drill<'_> {
+impl FailoverDrill<'_> {
     /// Refuses to start unless the service answers, because a wrong option would otherwise look like an outage.
-    pub(super) async fn check_service(&self) -> Result<(), Error> {
+    pub(super) async fn check_service(&self) -> Result<(), CliError> {
         self.frontend.try_once().await.map(drop).map_err(|why| {
             let cause = format!("{} does not answer before any move: {why}", self.frontend.address);
             let next = "check --port, --path and --tcp, and this host's route table and security group";
-            Error::new(Kind::Refused, cause, next)
+            CliError::new(CliErrorKind::Refused, cause, next)
         })
     }
 
     /// Returns an error if moving away from `member` would reset real clients' connections. `--force` skips this check.
-    pub(super) fn check_resets(&self, status: &Status, member: &str, resets: &[String]) -> Result<(), Error> {
+    pub(super) fn check_resets(
+        &self,
+        status: &Status,
+        member: &str,
+        resets: &[String],
+    ) -> Result<(), CliError> {
         if resets.is_empty() || self.force {
             return Ok(());
         }
@@ -76,11 +81,11 @@ impl Drill<'_> {
             Some(_) => "add --force at a time when your clients tolerate two resets",
             None => "vipctl doctor says what to change; or add --force",
         };
-        Err(Error::new(Kind::Refused, resets.join("; "), next))
+        Err(CliError::new(CliErrorKind::Refused, resets.join("; "), next))
     }
 
     pub(super) fn tell(&self, progress: &str) {
-        if self.output == Output::Table {
+        if self.output == OutputFormat::Table {
             console::complain(&format!("{}\n", render::clean(progress)));
         }
     }
@@ -89,11 +94,11 @@ impl Drill<'_> {
     /// `until_routed` does the waiting and returns the route lag.
     pub(super) async fn finish(
         &self,
-        clients: Clients,
+        clients: DrillClients,
         moved: Move,
         ec2_ms: Option<f64>,
         until_routed: impl Future<Output = Option<u64>>,
-    ) -> Leg {
+    ) -> DrillLeg {
         let following = if self.is_elastic_ip {
             timeout(self.wait + ASSOCIATION_WAIT, self.until_associated(&clients)).await
         } else {
@@ -102,26 +107,31 @@ impl Drill<'_> {
         let (has_followed, route_lag_ms) = (following.is_ok(), following.ok().flatten());
         let seen = clients.finish().await;
         let likely_causes = self.likely_causes(&moved, &seen, has_followed).await;
-        Leg { moved, seen, ec2_ms, route_lag_ms, has_followed, likely_causes }
+        DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, likely_causes }
     }
 
-    async fn likely_causes(&self, moved: &Move, seen: &Seen, has_followed: bool) -> Vec<Cause> {
+    async fn likely_causes(
+        &self,
+        moved: &Move,
+        seen: &DrillConnectionStats,
+        has_followed: bool,
+    ) -> Vec<DrillFailureCause> {
         // Report no cause, because moving an Elastic IP is expected to break connections.
         if self.is_elastic_ip {
             return Vec::new();
         }
         let is_unreachable = has_followed
             && seen.new_unanswered > 0
-            && matches!(self.frontend.try_once().await, Err(Failure::Unanswered));
+            && matches!(self.frontend.try_once().await, Err(DrillConnectionError::Unanswered));
         // With zonal routing, `from` and `to` may each be a comma-separated list of members.
         let mut members = moved.from.iter().chain([&moved.to]).flat_map(|names| names.split(','));
         let lacks_forwarding = members.any(|name| self.without_forwarding.iter().any(|other| other == name));
-        causes::of(seen, Circumstances { is_unreachable, lacks_forwarding })
+        causes::of(seen, DrillMoveConditions { is_unreachable, lacks_forwarding })
     }
 
     /// Waits until the new member responds on the Elastic IP, and returns that time in milliseconds. A broken
     /// connection only shows that the old path has ended, so a new connection has to succeed after it.
-    async fn until_associated(&self, clients: &Clients) -> Option<u64> {
+    async fn until_associated(&self, clients: &DrillClients) -> Option<u64> {
         let shown = Instant::now();
         let has_broken = clients.until_broken().await;
         if !has_broken {
@@ -139,7 +149,7 @@ impl Drill<'_> {
         &self,
         to: Option<String>,
         dry_run: bool,
-    ) -> Result<TransferLeaderResponse, Error> {
+    ) -> Result<TransferLeaderResponse, CliError> {
         let wait_ms = millis(self.wait);
         let request = TransferLeaderRequest { to, wait_ms, dry_run, force: false };
         let mut session = self.client.connect(self.client.deadline()).await?;
@@ -163,11 +173,11 @@ impl Drill<'_> {
 }
 
 /// Stops the clients after a failed move, and appends the number of failed connections to `error`.
-pub(super) async fn with_damage(error: Error, clients: Clients) -> Error {
-    let Seen { new_failed, held_broken, .. } = clients.finish().await;
+pub(super) async fn with_damage(error: CliError, clients: DrillClients) -> CliError {
+    let DrillConnectionStats { new_failed, held_broken, .. } = clients.finish().await;
     let cause =
         format!("{error}; meanwhile {new_failed} new connections failed, and {held_broken} held ones broke");
-    Error { cause, ..error }
+    CliError { cause, ..error }
 }
 
 /// Returns the IP address of `vip`. Returns `None` for an Elastic IP that the cluster has not yet looked up in EC2.

@@ -8,16 +8,19 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::error::CliError;
+use vipctl_common::render::{self, TableColumn};
 use vipd_api::proto::{HistoryRequest, Move};
-use vipctl_common::error::Error;
-use vipctl_common::render::{self, Column};
-use vipctl_admin_client::Client;
 use vipd_model::WallMs;
 
-use super::clients::{Attempt, Failure, Fate, Frontend, HELD, HELD_INTERVAL, Outcome, Seen};
-use super::steps::Drill;
+use super::clients::{
+    DrillConnectionAttempt, DrillConnectionError, DrillConnectionOutcome, DrillConnectionStats,
+    DrillFrontend, HELD, HELD_INTERVAL, HeldConnectionEnd,
+};
+use super::steps::FailoverDrill;
 use crate::moves;
-use crate::signals::Signals;
+use crate::signals::InterruptSignals;
 
 /// A connection that takes this long belongs to a gap although it was answered, because its first SYN was probably lost.
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
@@ -28,7 +31,7 @@ const SAME_BREAK: Duration = Duration::from_millis(1500);
 
 /// A time in which new connections failed or had to retry.
 #[derive(Debug, PartialEq, Serialize)]
-struct Gap {
+struct ServiceGap {
     at: String,
     /// From the start of the first such connection to the start of the next one that was answered at once.
     ms: u128,
@@ -40,7 +43,7 @@ struct Gap {
 
 /// Held connections that broke together, in the same way.
 #[derive(Serialize)]
-struct Break {
+struct BrokenConnections {
     at: String,
     /// `reset`, `hung` or `failed`.
     kind: &'static str,
@@ -50,14 +53,14 @@ struct Break {
 }
 
 #[derive(Serialize)]
-struct Page {
+struct DrillWatchOutput {
     service: std::net::SocketAddr,
     watched_ms: u128,
     #[serde(flatten)]
-    seen: Seen,
+    seen: DrillConnectionStats,
     longest_gap_ms: u128,
-    gaps: Vec<Gap>,
-    breaks: Vec<Break>,
+    gaps: Vec<ServiceGap>,
+    breaks: Vec<BrokenConnections>,
     /// When the service first closed a held connection cleanly.
     first_closed_at: Option<String>,
     /// The moves since the watch began, oldest first.
@@ -67,12 +70,12 @@ struct Page {
 }
 
 /// Converts the clients' monotonic times to the time of day.
-struct Clock {
+struct WallClockAnchor {
     began: Instant,
     wall: WallMs,
 }
 
-impl Clock {
+impl WallClockAnchor {
     fn start() -> Self {
         Self { began: Instant::now(), wall: vipd_runtime::clock::wall() }
     }
@@ -82,11 +85,11 @@ impl Clock {
     }
 }
 
-pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, Error> {
+pub(super) async fn run(drill: &FailoverDrill<'_>, time: Duration) -> Result<ExitCode, CliError> {
     let (known, _) = history(drill.client).await?;
-    let mut signals = Signals::catch(super::interrupted())?;
+    let mut signals = InterruptSignals::catch(super::interrupted())?;
     let (stop, stopped) = watch::channel(());
-    let clock = Clock::start();
+    let clock = WallClockAnchor::start();
     let attempts = tokio::spawn(drill.frontend.clone().open_connections(stopped.clone()));
     let holders: JoinSet<_> =
         (0..HELD).map(|_| keep_one_open(drill.frontend.clone(), stopped.clone())).collect();
@@ -100,14 +103,14 @@ pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, E
     let mut fates: Vec<_> = holders.join_all().await.into_iter().flatten().collect();
     fates.sort_by_key(|(at, _)| *at);
     let (gaps, breaks) = (gaps(&attempts, ended, &clock), breaks(&fates, &clock));
-    let first_closed = fates.iter().find(|(_, fate)| matches!(fate, Ok(Fate::Closed)));
+    let first_closed = fates.iter().find(|(_, fate)| matches!(fate, Ok(HeldConnectionEnd::Closed)));
     let first_closed_at = first_closed.map(|(at, _)| clock.rfc3339(*at));
-    let mut seen = Seen::default();
-    attempts.into_iter().for_each(|attempt| seen.count(Outcome::New(attempt.result)));
-    fates.into_iter().for_each(|(_, fate)| seen.count(Outcome::Held(fate)));
+    let mut seen = DrillConnectionStats::default();
+    attempts.into_iter().for_each(|attempt| seen.count(DrillConnectionOutcome::New(attempt.result)));
+    fates.into_iter().for_each(|(_, fate)| seen.count(DrillConnectionOutcome::Held(fate)));
     let (moves, moves_unknown) = moves_since(drill.client, &known).await;
 
-    let page = Page {
+    let page = DrillWatchOutput {
         service: drill.frontend.address,
         watched_ms: (ended - clock.began).as_millis(),
         longest_gap_ms: gaps.iter().map(|gap| gap.ms).max().unwrap_or(0),
@@ -125,9 +128,9 @@ pub(super) async fn run(drill: &Drill<'_>, time: Duration) -> Result<ExitCode, E
 /// Holds a connection, and replaces it whenever it terminates, so that a second fault is measured too. Returns when and
 /// how each connection terminated.
 async fn keep_one_open(
-    frontend: Frontend,
+    frontend: DrillFrontend,
     stopped: watch::Receiver<()>,
-) -> Vec<(Instant, Result<Fate, Failure>)> {
+) -> Vec<(Instant, Result<HeldConnectionEnd, DrillConnectionError>)> {
     let mut fates = Vec::new();
     while stopped.has_changed().is_ok() {
         // A connect that fails is not recorded, because the gaps show it.
@@ -141,7 +144,7 @@ async fn keep_one_open(
 }
 
 /// Returns the moves, newest first, and whether the member that listed them has a majority.
-async fn history(client: &Client) -> Result<(Vec<Move>, bool), Error> {
+async fn history(client: &ClusterClient) -> Result<(Vec<Move>, bool), CliError> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let moves = session.history(HistoryRequest { limit: 0 }, deadline).await?.moves;
@@ -150,7 +153,7 @@ async fn history(client: &Client) -> Result<(Vec<Move>, bool), Error> {
 
 /// Returns the moves that are not in `known`, and why some may be missing. The fault may have hit the asked member, and
 /// that must not cost the clients' figures.
-async fn moves_since(client: &Client, known: &[Move]) -> (Vec<Move>, Option<String>) {
+async fn moves_since(client: &ClusterClient, known: &[Move]) -> (Vec<Move>, Option<String>) {
     let is_new = |one: &Move| !known.iter().any(|old| (&old.at, &old.to) == (&one.at, &one.to));
     match history(client).await {
         Ok((moves, has_majority)) => (
@@ -162,15 +165,16 @@ async fn moves_since(client: &Client, known: &[Move]) -> (Vec<Move>, Option<Stri
 }
 
 /// `attempts` are in the order of their start.
-fn gaps(attempts: &[Attempt], ended: Instant, clock: &Clock) -> Vec<Gap> {
-    let is_prompt = |attempt: &Attempt| matches!(attempt.result, Ok(took) if took < SYN_RETRANSMISSION);
-    let gap = |run: &[Attempt]| {
+fn gaps(attempts: &[DrillConnectionAttempt], ended: Instant, clock: &WallClockAnchor) -> Vec<ServiceGap> {
+    let is_prompt =
+        |attempt: &DrillConnectionAttempt| matches!(attempt.result, Ok(took) if took < SYN_RETRANSMISSION);
+    let gap = |run: &[DrillConnectionAttempt]| {
         // Each run ends with the prompt connection that closes it, except for the last one.
         let next = run.last().filter(|last| is_prompt(last));
         let missed = run.get(..run.len() - usize::from(next.is_some()))?;
         let began = missed.first()?.began;
         let failed = missed.iter().filter(|attempt| attempt.result.is_err()).count() as u64;
-        Some(Gap {
+        Some(ServiceGap {
             at: clock.rfc3339(began),
             ms: next.map_or(ended, |next| next.began).saturating_duration_since(began).as_millis(),
             is_open: next.is_none(),
@@ -182,24 +186,29 @@ fn gaps(attempts: &[Attempt], ended: Instant, clock: &Clock) -> Vec<Gap> {
 }
 
 /// `fates` are in the order of their time.
-fn breaks(fates: &[(Instant, Result<Fate, Failure>)], clock: &Clock) -> Vec<Break> {
-    let mut breaks: Vec<Break> = Vec::new();
+fn breaks(
+    fates: &[(Instant, Result<HeldConnectionEnd, DrillConnectionError>)],
+    clock: &WallClockAnchor,
+) -> Vec<BrokenConnections> {
+    let mut breaks: Vec<BrokenConnections> = Vec::new();
     for (at, fate) in fates {
         let kind = match fate {
             Ok(_) => continue,
-            Err(Failure::Reset) => "reset",
-            Err(Failure::Hung) => "hung",
-            Err(Failure::Unanswered | Failure::Other(_)) => "failed",
+            Err(DrillConnectionError::Reset) => "reset",
+            Err(DrillConnectionError::Hung) => "hung",
+            Err(DrillConnectionError::Unanswered | DrillConnectionError::Other(_)) => "failed",
         };
         match breaks.iter_mut().rfind(|one| one.kind == kind && *at - one.began < SAME_BREAK) {
             Some(same) => same.connections += 1,
-            None => breaks.push(Break { at: clock.rfc3339(*at), kind, connections: 1, began: *at }),
+            None => {
+                breaks.push(BrokenConnections { at: clock.rfc3339(*at), kind, connections: 1, began: *at })
+            }
         }
     }
     breaks
 }
 
-fn timeline(page: &Page) -> String {
+fn timeline(page: &DrillWatchOutput) -> String {
     let gaps = page.gaps.iter().map(|gap| {
         let length = format!("{}{} ms", if gap.is_open { "at least " } else { "" }, gap.ms);
         let (failed, slow) = (render::connections(gap.failed), gap.slow);
@@ -216,11 +225,21 @@ fn timeline(page: &Page) -> String {
     }
     events.sort_by_key(|(at, ..)| WallMs::of_rfc3339(at));
     let rows = events.into_iter().map(|(at, who, what)| vec![moves::time_ms(at), who.to_owned(), what]);
-    render::Width::of_stdout().table(&["WHEN", "SEEN BY", "WHAT"].map(Column::left), rows.collect()) + "\n"
+    render::TerminalWidth::of_stdout()
+        .table(&["WHEN", "SEEN BY", "WHAT"].map(TableColumn::left), rows.collect())
+        + "\n"
 }
 
-fn summary(page: &Page) -> String {
-    let Seen { new_answered, new_failed, held_broken, held_reset, held_hung, held_closed, .. } = page.seen;
+fn summary(page: &DrillWatchOutput) -> String {
+    let DrillConnectionStats {
+        new_answered,
+        new_failed,
+        held_broken,
+        held_reset,
+        held_hung,
+        held_closed,
+        ..
+    } = page.seen;
     let mut text = format!(
         "watched           {} for {:.1} s\n\
          new connections   {new_answered} answered, {new_failed} failed; the longest gap was {} ms\n\
@@ -242,18 +261,18 @@ mod tests {
 
     #[test]
     fn a_gap_ends_with_a_prompt_response() {
-        let clock = Clock { began: Instant::now(), wall: WallMs(0) };
+        let clock = WallClockAnchor { began: Instant::now(), wall: WallMs(0) };
         let at = |ms| clock.began + Duration::from_millis(ms);
         // Each value is the time that a connection took in ms, or `None` if it failed. A connection starts every 20 ms.
         let times = [Some(1), None, None, Some(1_020), Some(3), Some(900), None];
-        let attempt = |(took, turn): (Option<u64>, u64)| Attempt {
+        let attempt = |(took, turn): (Option<u64>, u64)| DrillConnectionAttempt {
             began: at(20 * turn),
-            result: took.map(Duration::from_millis).ok_or(Failure::Unanswered),
+            result: took.map(Duration::from_millis).ok_or(DrillConnectionError::Unanswered),
         };
-        let attempts: Vec<Attempt> = times.into_iter().zip(0..).map(attempt).collect();
+        let attempts: Vec<DrillConnectionAttempt> = times.into_iter().zip(0..).map(attempt).collect();
         let expected = [
-            Gap { at: "1970-01-01T00:00:00.02Z".into(), ms: 60, is_open: false, failed: 2, slow: 1 },
-            Gap { at: "1970-01-01T00:00:00.12Z".into(), ms: 15, is_open: true, failed: 1, slow: 0 },
+            ServiceGap { at: "1970-01-01T00:00:00.02Z".into(), ms: 60, is_open: false, failed: 2, slow: 1 },
+            ServiceGap { at: "1970-01-01T00:00:00.12Z".into(), ms: 15, is_open: true, failed: 1, slow: 0 },
         ];
         assert_eq!(gaps(&attempts, at(135), &clock), expected);
     }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::proto::{Connection, Member, Move, Route, Status};
 use vipd_api::relay::targets;
 use vipd_api::routes::elastic_ips_move;
-use vipctl_common::error::{Error, Kind};
 
-use super::clients::Clients;
-use super::steps::{Drill, LEAD_IN, LEAD_OUT, Leg, STATUS_INTERVAL, address_of, with_damage};
+use super::clients::DrillClients;
+use super::steps::{DrillLeg, FailoverDrill, LEAD_IN, LEAD_OUT, STATUS_INTERVAL, address_of, with_damage};
 use crate::order::{self, Order};
-use crate::signals::Signals;
-use crate::view::{self, View};
+use crate::signals::InterruptSignals;
+use crate::view::{self, FetchedStatus};
 
 /// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
 /// short so that a pending drain cannot take effect after that undrain.
@@ -31,11 +31,11 @@ const RETURN_MARGIN: Duration = Duration::from_secs(3);
 const MOVE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(
-    drill: &Drill<'_>,
+    drill: &FailoverDrill<'_>,
     before: &Status,
     from: Option<String>,
-    legs: &mut Vec<Leg>,
-) -> Result<(), Error> {
+    legs: &mut Vec<DrillLeg>,
+) -> Result<(), CliError> {
     let member = serving_member(drill, before, from).await?;
     let resets = targets(&before.members).filter(|(_, why)| !why.is_empty());
     let resets = resets
@@ -43,12 +43,12 @@ pub(super) async fn run(
     let resets: Vec<String> = resets.chain(elastic_ips_move(before, &member)).collect();
     drill.check_resets(before, &member, &resets)?;
 
-    let mut signals = Signals::catch(super::interrupted())?;
-    let drain = Drain { drill, before, member: &member };
+    let mut signals = InterruptSignals::catch(super::interrupted())?;
+    let drain = ZonalDrill { drill, before, member: &member };
     let Err(error) = drain.there_and_back(&mut signals, legs).await else { return Ok(()) };
     Err(match drain.insist(Order::Undrain).await {
-        Ok(()) => Error { cause: format!("{error}; {member} is undrained"), ..error },
-        Err(stuck) => Error {
+        Ok(()) => CliError { cause: format!("{error}; {member} is undrained"), ..error },
+        Err(stuck) => CliError {
             kind: stuck.kind,
             cause: format!("{error}; {member} may still be drained: {stuck}"),
             next: format!("vipctl undrain {member}"),
@@ -57,7 +57,7 @@ pub(super) async fn run(
 }
 
 /// Returns the member that has a new connection from this host. Returns `None` if no member finds it, as behind NAT.
-async fn holder_of_own_connection(drill: &Drill<'_>) -> Option<String> {
+async fn holder_of_own_connection(drill: &FailoverDrill<'_>) -> Option<String> {
     let (service, deadline) = (drill.frontend.address, drill.client.deadline());
     let stream = timeout_at(deadline, TcpStream::connect(service)).await.ok()?.ok()?;
     let connection =
@@ -67,7 +67,11 @@ async fn holder_of_own_connection(drill: &Drill<'_>) -> Option<String> {
 
 /// Returns the member to drain: the one that serves this host. If no member finds this host's connection, and `from` is not
 /// given, the drill sends traffic to see which member receives it.
-async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
+async fn serving_member(
+    drill: &FailoverDrill<'_>,
+    status: &Status,
+    from: Option<String>,
+) -> Result<String, CliError> {
     let routes = routes(drill, status);
     // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
     let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
@@ -80,7 +84,7 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
     {
         let cause =
             format!("{holder} serves this host, so a drain of {from} would not move the drill's connections");
-        return Err(Error::new(Kind::Usage, cause, "leave --from out"));
+        return Err(CliError::new(CliErrorKind::Usage, cause, "leave --from out"));
     }
     if holder.is_none() && assignees.len() > 1 {
         drill.tell(
@@ -92,7 +96,7 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
         Some(name) => format!("{name} serves no client of {}", drill.frontend.address.ip()),
         None => {
             if assignees.len() > 1 {
-                let clients = Clients::start(&drill.frontend);
+                let clients = DrillClients::start(&drill.frontend);
                 sleep(LEAD_OUT).await;
                 let busy = view::look(drill.client, &mut None).await?.status;
                 clients.finish().await;
@@ -109,24 +113,28 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
         format!("{} for {}{zone}", route.member.as_deref().unwrap_or("nobody"), route.route_table)
     };
     let choices: Vec<String> = routes.iter().map(in_words).collect();
-    Err(Error::new(
-        Kind::Usage,
+    Err(CliError::new(
+        CliErrorKind::Usage,
         cause,
         format!("name this host's member with --from: {}", choices.join(", ")),
     ))
 }
 
-struct Drain<'a> {
-    drill: &'a Drill<'a>,
+struct ZonalDrill<'a> {
+    drill: &'a FailoverDrill<'a>,
     before: &'a Status,
     member: &'a str,
 }
 
-impl Drain<'_> {
-    async fn there_and_back(&self, signals: &mut Signals, legs: &mut Vec<Leg>) -> Result<(), Error> {
+impl ZonalDrill<'_> {
+    async fn there_and_back(
+        &self,
+        signals: &mut InterruptSignals,
+        legs: &mut Vec<DrillLeg>,
+    ) -> Result<(), CliError> {
         let (drill, member) = (self.drill, self.member);
         drill.tell(&format!("draining {member}"));
-        let clients = Clients::start(&drill.frontend);
+        let clients = DrillClients::start(&drill.frontend);
         signals.unless_received(sleep(LEAD_IN)).await?;
         let began = Instant::now();
         self.drain().await?;
@@ -138,7 +146,7 @@ impl Drain<'_> {
     }
 
     /// Drains the member. Returns once the cluster has accepted the drain, although the routes may still be moving.
-    async fn drain(&self) -> Result<(), Error> {
+    async fn drain(&self) -> Result<(), CliError> {
         let client = self.drill.client;
         let request = order::request(Order::Drain, self.member);
         let Err(error) = order::ask(client, request, Some(DRAIN_WAIT)).await else {
@@ -151,7 +159,7 @@ impl Drain<'_> {
     }
 
     /// Repeats `order` for a while, because the cluster refuses it during a handover.
-    async fn insist(&self, order: Order) -> Result<(), Error> {
+    async fn insist(&self, order: Order) -> Result<(), CliError> {
         let deadline = Instant::now() + ORDER_WAIT;
         loop {
             match order::ask(self.drill.client, order::request(order, self.member), None).await {
@@ -162,7 +170,7 @@ impl Drain<'_> {
     }
 
     /// Waits for the routes to leave the drained member. Returns the move's results and the cluster's status afterwards.
-    async fn away(&self, clients: Clients, began: Instant) -> Result<(Leg, Status), Error> {
+    async fn away(&self, clients: DrillClients, began: Instant) -> Result<(DrillLeg, Status), CliError> {
         let drill = self.drill;
         let has_left = |status: &Status| self.own_routes(status).is_empty() && self.is_in_sync(status);
         let Ok(after) = timeout(drill.wait, self.until(MOVE_INTERVAL, has_left)).await else {
@@ -183,9 +191,9 @@ impl Drain<'_> {
 
     /// Undrains the member, and waits for its routes to move back. Returns `None` if no route moves back in time, as
     /// happens when the cluster has no reason to move them again.
-    async fn back(&self, drained: &Status) -> Result<Option<Leg>, Error> {
+    async fn back(&self, drained: &Status) -> Result<Option<DrillLeg>, CliError> {
         let (drill, member) = (self.drill, self.member);
-        let clients = Clients::start(&drill.frontend);
+        let clients = DrillClients::start(&drill.frontend);
         sleep(LEAD_IN).await;
         self.insist(Order::Undrain).await?;
         // An Elastic IP moves back only after a rebalance.
@@ -231,7 +239,7 @@ impl Drain<'_> {
         let mut session = None;
         loop {
             match view::look(self.drill.client, &mut session).await {
-                Ok(View { status, short: None }) if is_wanted(&status) => return status,
+                Ok(FetchedStatus { status, cluster_error: None }) if is_wanted(&status) => return status,
                 Ok(_) | Err(_) => sleep(interval).await,
             }
         }
@@ -255,14 +263,14 @@ impl Drain<'_> {
         !routes.is_empty() && routes.iter().all(|route| route.in_sync)
     }
 
-    fn late(&self, verb: &str) -> Error {
+    fn late(&self, verb: &str) -> CliError {
         let cause = format!("the routes have not {verb} {} within --wait", self.member);
-        Error::new(Kind::Failed, cause, "vipctl status says why")
+        CliError::new(CliErrorKind::Failed, cause, "vipctl status says why")
     }
 }
 
 /// Returns the routes for the address under test.
-fn routes<'a>(drill: &Drill<'_>, status: &'a Status) -> &'a [Route] {
+fn routes<'a>(drill: &FailoverDrill<'_>, status: &'a Status) -> &'a [Route] {
     let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.frontend.address.ip()));
     vip.map_or_default(|vip| vip.routes.as_slice())
 }

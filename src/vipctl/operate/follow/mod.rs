@@ -12,16 +12,16 @@ use clap::Args;
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
+use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::{duration, json, render};
 use vipd_api::proto::{HistoryRequest, Member, Status};
 use vipd_api::routes::is_zonal;
 use vipd_api::words::{HealthState, REASSIGNMENT, RouteState};
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::{duration, json, render};
-use vipctl_admin_client::{Client, Session};
 
-use self::scripts::{Call, Scripts};
-use self::states::{Observation, Passed, State, States};
+use self::scripts::{NotifyCall, NotifyScripts};
+use self::states::{PastMove, VrrpObservation, VrrpState, VrrpStateTracker};
 
 /// The interval between two status requests. They are cheap, because the member answers from its own state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ Examples:
   vipctl follow --notify /usr/local/bin/notify.sh
   vipctl follow --notify-master '/usr/local/bin/cron.sh on' --notify-backup '/usr/local/bin/cron.sh off'
   vipctl follow --notify /usr/local/bin/notify.sh --instance VI_1")]
-pub struct Arguments {
+pub struct FollowArguments {
     /// The command for every change. It gets four more arguments: INSTANCE or GROUP, the name, the state, the priority
     #[arg(long, value_name = "COMMAND", env = "VIPCTL_NOTIFY", hide_env_values = true)]
     notify: Option<String>,
@@ -74,38 +74,46 @@ pub struct Arguments {
 
 /// The JSON record for one state change.
 #[derive(Serialize)]
-struct Change<'a> {
+struct StateChangeOutput<'a> {
     r#type: &'a str,
     name: &'a str,
     state: &'a str,
     priority: u32,
 }
 
-pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: FollowArguments,
+) -> Result<ExitCode, CliError> {
     if client.endpoints() != 1 {
         let next = "give one --endpoint, and start another vipctl follow for another member";
-        return Err(Error::new(Kind::Usage, "one member is followed, and several endpoints are given", next));
+        return Err(CliError::new(
+            CliErrorKind::Usage,
+            "one member is followed, and several endpoints are given",
+            next,
+        ));
     }
     let scripts = scripts(&arguments)?;
     let (calls, waiting) = mpsc::channel(WAITING_MAX);
     tokio::spawn(scripts.run_all(waiting));
-    let follower = Follower { client, output, calls, arguments };
+    let follower = VrrpStateWatcher { client, output, calls, arguments };
     tokio::select! {
         error = follower.follow() => Err(error),
         interrupted = tokio::signal::ctrl_c() => match interrupted {
             Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(error) => Err(Error::new(Kind::Failed, format!("cannot wait for ^C: {error}"), "try again")),
+            Err(error) => Err(CliError::new(CliErrorKind::Failed, format!("cannot wait for ^C: {error}"), "try again")),
         },
     }
 }
 
-fn scripts(arguments: &Arguments) -> Result<Scripts, Error> {
-    let mut scripts = Scripts::new(arguments.limit);
+fn scripts(arguments: &FollowArguments) -> Result<NotifyScripts, CliError> {
+    let mut scripts = NotifyScripts::new(arguments.limit);
     let given = [
         ("--notify", None, &arguments.notify),
-        ("--notify-master", Some(State::Master), &arguments.notify_master),
-        ("--notify-backup", Some(State::Backup), &arguments.notify_backup),
-        ("--notify-fault", Some(State::Fault), &arguments.notify_fault),
+        ("--notify-master", Some(VrrpState::Master), &arguments.notify_master),
+        ("--notify-backup", Some(VrrpState::Backup), &arguments.notify_backup),
+        ("--notify-fault", Some(VrrpState::Fault), &arguments.notify_fault),
     ];
     for (option, state, command) in given {
         // Treat an empty environment variable as unset.
@@ -116,25 +124,25 @@ fn scripts(arguments: &Arguments) -> Result<Scripts, Error> {
     Ok(scripts)
 }
 
-struct Follower<'a> {
-    client: &'a Client,
-    output: Output,
-    calls: Sender<Call>,
-    arguments: Arguments,
+struct VrrpStateWatcher<'a> {
+    client: &'a ClusterClient,
+    output: OutputFormat,
+    calls: Sender<NotifyCall>,
+    arguments: FollowArguments,
 }
 
 /// The result of polling the member once.
-struct Seen {
+struct MemberPollResult {
     cluster: String,
     priority: u32,
-    observation: Observation,
-    moves: Vec<Passed>,
+    observation: VrrpObservation,
+    moves: Vec<PastMove>,
 }
 
-impl Follower<'_> {
+impl VrrpStateWatcher<'_> {
     /// Polls the member and reports its state changes. Returns only if a change can no longer be printed or queued.
-    async fn follow(&self) -> Error {
-        let mut states = States::default();
+    async fn follow(&self) -> CliError {
+        let mut states = VrrpStateTracker::default();
         let mut session = None;
         let mut heard = Instant::now();
         // The cluster name and the priority from the member's latest response.
@@ -157,7 +165,7 @@ impl Follower<'_> {
                 }
                 Err(error) => {
                     if error.cause != said {
-                        console::report(&error, Output::Table);
+                        console::report(&error, OutputFormat::Table);
                         said = error.cause;
                     }
                     if heard.elapsed() < SILENCE_LIMIT {
@@ -183,7 +191,11 @@ impl Follower<'_> {
 
     /// Polls the member. Reconnects immediately if the existing connection fails, because the member routinely closes
     /// old connections.
-    async fn look(&self, session: &mut Option<Session>, states: &States) -> Result<Seen, Error> {
+    async fn look(
+        &self,
+        session: &mut Option<AdminSession>,
+        states: &VrrpStateTracker,
+    ) -> Result<MemberPollResult, CliError> {
         if let Some(mut kept) = session.take()
             && let Ok(seen) = self.ask(&mut kept, states).await
         {
@@ -196,7 +208,11 @@ impl Follower<'_> {
         Ok(seen)
     }
 
-    async fn ask(&self, session: &mut Session, states: &States) -> Result<Seen, Error> {
+    async fn ask(
+        &self,
+        session: &mut AdminSession,
+        states: &VrrpStateTracker,
+    ) -> Result<MemberPollResult, CliError> {
         let deadline = self.client.short_deadline();
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
@@ -206,43 +222,43 @@ impl Follower<'_> {
         let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
         let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let observation =
-            Observation { state: state(&status, own), epoch: status.epoch, is_current, has_vip };
+            VrrpObservation { state: state(&status, own), epoch: status.epoch, is_current, has_vip };
         let moves = if states.lacks_moves(observation) {
             let history = session.history(HistoryRequest { limit: 0 }, deadline).await?;
             history
                 .moves
                 .iter()
                 .filter(|m| m.kind != REASSIGNMENT)
-                .map(|m| Passed { epoch: m.epoch, to_it: m.to == status.seen_by })
+                .map(|m| PastMove { epoch: m.epoch, is_to_member: m.to == status.seen_by })
                 .collect()
         } else {
             Vec::new()
         };
         let priority = own.map_or(0, |member| member.priority);
-        Ok(Seen { cluster: status.cluster, priority, observation, moves })
+        Ok(MemberPollResult { cluster: status.cluster, priority, observation, moves })
     }
 
     /// Prints the state change, and queues its scripts.
-    async fn tell(&self, state: State, cluster: &str, priority: u32) -> Result<(), Error> {
-        let Arguments { instance, group, .. } = &self.arguments;
+    async fn tell(&self, state: VrrpState, cluster: &str, priority: u32) -> Result<(), CliError> {
+        let FollowArguments { instance, group, .. } = &self.arguments;
         let (kind, name, priority) = match group {
             Some(group) => ("GROUP", group.as_str(), 0),
             None => ("INSTANCE", instance.as_deref().unwrap_or(cluster), priority),
         };
-        let change = Change { r#type: kind, name, state: state.into_str(), priority };
+        let change = StateChangeOutput { r#type: kind, name, state: state.into_str(), priority };
         match self.output {
             // Use the same line format as keepalived's `notify_fifo`.
-            Output::Table => console::print(&format!(
+            OutputFormat::Table => console::print(&format!(
                 "{kind} \"{}\" {} {priority}\n",
                 render::clean(name),
                 state.into_str()
             ))?,
-            Output::Json => console::print(&json::line(&change)?)?,
+            OutputFormat::Json => console::print(&json::line(&change)?)?,
         }
         let four = [kind.to_owned(), name.to_owned(), state.into_str().to_owned(), priority.to_string()];
-        self.calls.send(Call { state, four }).await.map_err(|_| {
+        self.calls.send(NotifyCall { state, arguments: four }).await.map_err(|_| {
             let next = "report this as a bug, and start vipctl follow again";
-            Error::new(Kind::Failed, "the scripts are no longer run", next)
+            CliError::new(CliErrorKind::Failed, "the scripts are no longer run", next)
         })
     }
 }
@@ -265,14 +281,14 @@ fn is_replaced(status: &Status, own: &Member) -> bool {
         && routes.all(|route| route.state() != RouteState::Unknown && route.target.as_ref() != Some(&own.eni))
 }
 
-fn state(status: &Status, own: Option<&Member>) -> State {
+fn state(status: &Status, own: Option<&Member>) -> VrrpState {
     let is_unfit =
         |m: &Member| m.health() == HealthState::Unhealthy || (!m.not_eligible.is_empty() && !m.witness);
     if status.owner.as_deref() == Some(&*status.seen_by) && !own.is_some_and(|own| is_replaced(status, own)) {
-        State::Master
+        VrrpState::Master
     } else if own.is_some_and(is_unfit) {
-        State::Fault
+        VrrpState::Fault
     } else {
-        State::Backup
+        VrrpState::Backup
     }
 }

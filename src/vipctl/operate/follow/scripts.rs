@@ -10,40 +10,40 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::keepalived::split_command;
 
-use super::states::State;
+use super::states::VrrpState;
 
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// A program and its arguments.
-struct Script {
+struct NotifyScript {
     option: &'static str,
     program: String,
     arguments: Vec<String>,
 }
 
 /// A queued state change, with the four arguments that keepalived passes to a notify script.
-pub(super) struct Call {
-    pub state: State,
-    pub four: [String; 4],
+pub(super) struct NotifyCall {
+    pub state: VrrpState,
+    pub arguments: [String; 4],
 }
 
 /// The scripts, and how long each may run.
-pub(super) struct Scripts {
+pub(super) struct NotifyScripts {
     /// The state-specific scripts, such as `--notify-master`. They get no extra arguments.
-    of_state: Vec<(State, Script)>,
+    of_state: Vec<(VrrpState, NotifyScript)>,
     /// The `--notify` script, which runs on every state change. It gets keepalived's four arguments.
-    of_all: Option<Script>,
+    of_all: Option<NotifyScript>,
     limit: Duration,
 }
 
 /// The reasons why a script failed.
 #[derive(Debug, thiserror::Error)]
-enum Failed {
+enum NotifyScriptError {
     #[error("cannot be started: {0}")]
     Start(io::Error),
     #[error("ended with {0}")]
@@ -52,7 +52,7 @@ enum Failed {
     TooLong(Duration),
 }
 
-impl Scripts {
+impl NotifyScripts {
     pub(super) fn new(limit: Duration) -> Self {
         Self { of_state: Vec::new(), of_all: None, limit }
     }
@@ -62,10 +62,12 @@ impl Scripts {
     pub(super) fn add(
         &mut self,
         option: &'static str,
-        state: Option<State>,
+        state: Option<VrrpState>,
         text: &str,
-    ) -> Result<(), Error> {
-        let wrong = |cause: String, next: &str| Error::new(Kind::Usage, format!("{option}: {cause}"), next);
+    ) -> Result<(), CliError> {
+        let wrong = |cause: String, next: &str| {
+            CliError::new(CliErrorKind::Usage, format!("{option}: {cause}"), next)
+        };
         let words = split_command(text).map_err(|error| {
             wrong(error.to_string(), "write a program and its arguments as in keepalived.conf")
         })?;
@@ -80,7 +82,7 @@ impl Scripts {
             let cause = format!("{program} is not a program that this user may run");
             return Err(wrong(cause, "correct the path, or its owner and mode (chmod 755)"));
         }
-        let script = Script { option, program, arguments: words.collect() };
+        let script = NotifyScript { option, program, arguments: words.collect() };
         match state {
             Some(state) => self.of_state.push((state, script)),
             None => self.of_all = Some(script),
@@ -89,14 +91,14 @@ impl Scripts {
     }
 
     /// Runs the scripts for each change, one after the other.
-    pub(super) async fn run_all(self, mut waiting: Receiver<Call>) {
-        while let Some(Call { state, four }) = waiting.recv().await {
+    pub(super) async fn run_all(self, mut waiting: Receiver<NotifyCall>) {
+        while let Some(NotifyCall { state, arguments: four }) = waiting.recv().await {
             self.run(state, &four).await;
         }
     }
 
     /// Runs the scripts for `state`. The generic `--notify` script runs last, as in keepalived.
-    async fn run(&self, state: State, four: &[String; 4]) {
+    async fn run(&self, state: VrrpState, four: &[String; 4]) {
         for (_, script) in self.of_state.iter().filter(|(of, _)| *of == state) {
             self.run_one(script, &[], state).await;
         }
@@ -105,30 +107,30 @@ impl Scripts {
         }
     }
 
-    async fn run_one(&self, script: &Script, more: &[String], state: State) {
+    async fn run_one(&self, script: &NotifyScript, more: &[String], state: VrrpState) {
         if let Err(failed) = script.run(more, self.limit).await {
-            let Script { option, program, .. } = script;
+            let NotifyScript { option, program, .. } = script;
             let cause = format!("{option}: {program} {failed}, at the change to {}", state.into_str());
             let next = "the next change runs it again; vipctl follow --help has its time limit";
-            console::report(&Error::new(Kind::Failed, cause, next), Output::Table);
+            console::report(&CliError::new(CliErrorKind::Failed, cause, next), OutputFormat::Table);
         }
     }
 }
 
-impl Script {
-    async fn run(&self, more: &[String], limit: Duration) -> Result<(), Failed> {
+impl NotifyScript {
+    async fn run(&self, more: &[String], limit: Duration) -> Result<(), NotifyScriptError> {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).args(more).stdin(Stdio::null());
         // The script gets a process group of its own, so that its children can be stopped as well.
-        let mut child = command.process_group(0).spawn().map_err(Failed::Start)?;
+        let mut child = command.process_group(0).spawn().map_err(NotifyScriptError::Start)?;
         let status = match timeout(limit, child.wait()).await {
-            Ok(ended) => ended.map_err(Failed::Start)?,
+            Ok(ended) => ended.map_err(NotifyScriptError::Start)?,
             Err(_elapsed) => {
                 stop(&mut child).await;
-                return Err(Failed::TooLong(limit));
+                return Err(NotifyScriptError::TooLong(limit));
             }
         };
-        if status.success() { Ok(()) } else { Err(Failed::Status(status)) }
+        if status.success() { Ok(()) } else { Err(NotifyScriptError::Status(status)) }
     }
 }
 

@@ -3,7 +3,7 @@
 /// keepalived's states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr)]
 #[strum(serialize_all = "UPPERCASE", const_into_str)]
-pub(super) enum State {
+pub(super) enum VrrpState {
     /// The member owns the VIP.
     Master,
     /// The member does not own the VIP, but is eligible to.
@@ -14,8 +14,8 @@ pub(super) enum State {
 
 /// The state of a member at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Observation {
-    pub state: State,
+pub(super) struct VrrpObservation {
+    pub state: VrrpState,
     /// The epoch of the newest claim that the member knows.
     pub epoch: u64,
     /// Whether the member votes, has a quorum and has caught up with the leader's log. If false, `epoch` may be stale
@@ -27,60 +27,60 @@ pub(super) struct Observation {
 
 /// A past move. `to_it` is true if the VIP moved to the member that `vipctl follow` is polling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Passed {
+pub(super) struct PastMove {
     pub epoch: u64,
-    pub to_it: bool,
+    pub is_to_member: bool,
 }
 
 /// Tracks the last reported state, in order to detect changes.
 #[derive(Default, Debug)]
-pub(super) struct States {
-    told: Option<Observation>,
+pub(super) struct VrrpStateTracker {
+    last_reported: Option<VrrpObservation>,
     /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
     /// epoch has been reported or predates this process. On a new host the flag starts as false. That host's log
     /// later fills with old moves that involve its member name. Those moves must not be reported as missed.
     has_base: bool,
 }
 
-impl States {
+impl VrrpStateTracker {
     /// Returns true if there may be moves that were not reported.
-    pub(super) fn lacks_moves(&self, now: Observation) -> bool {
+    pub(super) fn lacks_moves(&self, now: VrrpObservation) -> bool {
         self.base().is_some_and(|epoch| epoch < now.epoch)
     }
 
     /// Returns true if the last reported epoch is newer than `now.epoch`. This happens when a member has restarted and
     /// has not read its log yet.
-    pub(super) fn are_newer(&self, now: Observation) -> bool {
-        self.told.is_some_and(|told| told.epoch > now.epoch)
+    pub(super) fn are_newer(&self, now: VrrpObservation) -> bool {
+        self.last_reported.is_some_and(|told| told.epoch > now.epoch)
     }
 
     /// The base epoch: moves after it have not been reported yet.
     fn base(&self) -> Option<u64> {
-        if self.has_base { self.told.map(|told| told.epoch) } else { None }
+        if self.has_base { self.last_reported.map(|told| told.epoch) } else { None }
     }
 
     /// Returns the states that the member has entered since the last report, oldest first. On the first call, or
     /// without a base epoch, only the current state is considered. `moves` are the cluster's past moves, in any order.
-    pub(super) fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
+    pub(super) fn changes(&mut self, now: VrrpObservation, moves: &[PastMove]) -> Vec<VrrpState> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
         // Distrust MASTER from a member that has not caught up. Its log may be stale after a restart, and another
         // member may have taken over.
-        let is_doubtful = now.state == State::Master && !now.is_current;
-        let Some(told) = self.told else {
-            let state = if is_doubtful && !now.has_vip { State::Backup } else { now.state };
-            self.told = Some(Observation { state, ..now });
+        let is_doubtful = now.state == VrrpState::Master && !now.is_current;
+        let Some(told) = self.last_reported else {
+            let state = if is_doubtful && !now.has_vip { VrrpState::Backup } else { now.state };
+            self.last_reported = Some(VrrpObservation { state, ..now });
             return vec![state];
         };
-        let is_new = |m: &&Passed| base.is_some_and(|epoch| epoch < m.epoch && m.epoch <= now.epoch);
+        let is_new = |m: &&PastMove| base.is_some_and(|epoch| epoch < m.epoch && m.epoch <= now.epoch);
         let mut missed: Vec<_> = moves.iter().filter(is_new).collect();
         missed.sort_by_key(|m| m.epoch);
         let mut changes = Vec::new();
         let mut last = told.state;
         for passed in missed {
-            let next = match (passed.to_it, last) {
-                (true, _) => State::Master,
-                (false, State::Master) => State::Backup,
+            let next = match (passed.is_to_member, last) {
+                (true, _) => VrrpState::Master,
+                (false, VrrpState::Master) => VrrpState::Backup,
                 // The VIP moved between two other members.
                 (false, unchanged) => unchanged,
             };
@@ -93,43 +93,43 @@ impl States {
         if last != state {
             // If the member lost the VIP and is now faulty, report only FAULT instead of BACKUP followed by FAULT. The
             // fault is assumed to have caused the move.
-            changes.pop_if(|lost| *lost == State::Backup && state == State::Fault);
+            changes.pop_if(|lost| *lost == VrrpState::Backup && state == VrrpState::Fault);
             changes.push(state);
         }
-        self.told = Some(Observation { state, ..now });
+        self.last_reported = Some(VrrpObservation { state, ..now });
         changes
     }
 
     /// Records that the member is unresponsive. Returns FAULT, or `None` if the state was already FAULT.
-    pub(super) fn silent(&mut self) -> Option<State> {
-        let epoch = self.told.map_or(0, |told| told.epoch);
-        let now = Observation { state: State::Fault, epoch, is_current: false, has_vip: false };
-        let told = self.told.replace(now);
-        (told.map(|told| told.state) != Some(State::Fault)).then_some(State::Fault)
+    pub(super) fn silent(&mut self) -> Option<VrrpState> {
+        let epoch = self.last_reported.map_or(0, |told| told.epoch);
+        let now = VrrpObservation { state: VrrpState::Fault, epoch, is_current: false, has_vip: false };
+        let told = self.last_reported.replace(now);
+        (told.map(|told| told.state) != Some(VrrpState::Fault)).then_some(VrrpState::Fault)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Backup, Fault, Master};
+    use super::VrrpState::{Backup, Fault, Master};
     use super::*;
 
-    fn current(state: State, epoch: u64) -> Observation {
-        Observation { state, epoch, is_current: true, has_vip: state == Master }
+    fn current(state: VrrpState, epoch: u64) -> VrrpObservation {
+        VrrpObservation { state, epoch, is_current: true, has_vip: state == Master }
     }
 
     /// Returns the observation of a member that does not vote, has no quorum, or lacks log entries.
-    fn behind(state: State, epoch: u64) -> Observation {
-        Observation { is_current: false, ..current(state, epoch) }
+    fn behind(state: VrrpState, epoch: u64) -> VrrpObservation {
+        VrrpObservation { is_current: false, ..current(state, epoch) }
     }
 
     /// Builds moves from pairs of an epoch and whether the VIP moved to the observed member.
-    fn moves(all: &[(u64, bool)]) -> Vec<Passed> {
-        all.iter().map(|(epoch, to_it)| Passed { epoch: *epoch, to_it: *to_it }).collect()
+    fn moves(all: &[(u64, bool)]) -> Vec<PastMove> {
+        all.iter().map(|(epoch, to_it)| PastMove { epoch: *epoch, is_to_member: *to_it }).collect()
     }
 
-    fn started_with(told: Observation) -> States {
-        let mut states = States::default();
+    fn started_with(told: VrrpObservation) -> VrrpStateTracker {
+        let mut states = VrrpStateTracker::default();
         assert_eq!(
             states.changes(told, &moves(&[(1, true), (2, false)])),
             [told.state],
@@ -179,7 +179,7 @@ mod tests {
         let meanwhile = moves(&[(6, false), (7, true), (8, false)]);
         assert_eq!(states.changes(current(Backup, 8), &meanwhile), [Master, Backup]);
         // The member has never answered.
-        assert_eq!(States::default().silent(), Some(Fault));
+        assert_eq!(VrrpStateTracker::default().silent(), Some(Fault));
         // The member has joined another cluster, whose epochs are lower.
         assert_eq!(
             started_with(current(Backup, 500)).changes(current(Master, 1), &moves(&[(1, true)])),
@@ -211,11 +211,11 @@ mod tests {
     #[test]
     fn master_is_doubted_without_a_quorum() {
         // After a reboot, the member's log still names it as the owner, but the host lacks the VIP.
-        let mut states = States::default();
-        assert_eq!(states.changes(Observation { has_vip: false, ..behind(Master, 5) }, &[]), [Backup]);
+        let mut states = VrrpStateTracker::default();
+        assert_eq!(states.changes(VrrpObservation { has_vip: false, ..behind(Master, 5) }, &[]), [Backup]);
         assert_eq!(states.changes(current(Backup, 6), &moves(&[(5, true), (6, false)])), []);
         // The member is partitioned from the others, and keeps the VIP.
-        let mut states = States::default();
+        let mut states = VrrpStateTracker::default();
         assert_eq!(states.changes(behind(Master, 5), &[]), [Master]);
         assert_eq!(states.changes(behind(Master, 5), &[]), []);
         // vipd is down for a long time, and another member takes over meanwhile.

@@ -25,14 +25,14 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tower::BoxError;
+use vipctl_admin_client::GlobalArguments;
 use vipctl_common::console;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{new_file, render};
-use vipctl_admin_client::Global;
 use vipd_config::Config;
 use vipd_runtime::causes;
 
-use self::scrub::Scrubber;
+use self::scrub::SecretScrubber;
 
 /// The timeout for collecting one file of the report. `doctor` is the slowest, because it waits for EC2 and for every
 /// member.
@@ -80,7 +80,7 @@ const COMMANDS: [(&str, &[&str]); 12] = [
 Examples:
   sudo vipctl report
   ssh 10.0.1.10 sudo vipctl report --out - >az-a.tar.gz")]
-pub struct Arguments {
+pub struct BugReportArguments {
     /// The archive, or - for standard output [default: vipd-report-TIME.tar.gz]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -90,22 +90,22 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Page {
+struct BugReportOutput {
     archive: PathBuf,
     /// The files whose content could not be collected. They contain an error message instead.
     incomplete: Vec<&'static str>,
 }
 
 /// A file in the archive: its name, and either its content or an error message.
-type Part = (&'static str, Result<String, String>);
+type BugReportFile = (&'static str, Result<String, String>);
 
-pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub async fn run(global: &GlobalArguments, arguments: &BugReportArguments) -> Result<ExitCode, CliError> {
     let name = format!("vipd-report-{}", vipd_runtime::clock::wall().rfc3339().replace(['-', ':'], ""));
     let path = arguments.out.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
     let is_piped = path == Path::new("-");
     if is_piped && console::on_a_terminal() {
-        return Err(Error::new(
-            Kind::Usage,
+        return Err(CliError::new(
+            CliErrorKind::Usage,
             "the archive is not text",
             "redirect it to a file, or name one: --out FILE",
         ));
@@ -114,11 +114,15 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
         return Err(new_file::exists(&path));
     }
     let configuration = read(&arguments.config).await;
-    let scrubber = Scrubber::new(configuration.as_deref().unwrap_or_default());
+    let scrubber = SecretScrubber::new(configuration.as_deref().unwrap_or_default());
     let mut parts = collect(global, &arguments.config).await;
     parts.push(("vipd.toml", configuration.map(|text| scrub::without_comments(&text))));
     let archive = pack(&name, &parts, &scrubber).map_err(|error| {
-        Error::new(Kind::Failed, format!("the archive cannot be made: {error}"), "give --out a shorter name")
+        CliError::new(
+            CliErrorKind::Failed,
+            format!("the archive cannot be made: {error}"),
+            "give --out a shorter name",
+        )
     })?;
     let incomplete: Vec<_> = parts.iter().filter(|(_, part)| part.is_err()).map(|(file, _)| *file).collect();
     if !incomplete.is_empty() {
@@ -131,7 +135,7 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
         return console::print_bytes(&archive).map(|()| ExitCode::SUCCESS);
     }
     new_file::create(&path, &archive, 0o600)?;
-    let page = Page { archive: path, incomplete };
+    let page = BugReportOutput { archive: path, incomplete };
     global.output.print(&page, || {
         format!(
             "wrote {}. Look through it before you publish it: it names your hosts, addresses and AWS ids, and vipctl \
@@ -142,7 +146,7 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
     Ok(ExitCode::SUCCESS)
 }
 
-async fn collect(global: &Global, config: &Path) -> Vec<Part> {
+async fn collect(global: &GlobalArguments, config: &Path) -> Vec<BugReportFile> {
     let program = std::env::current_exe().unwrap_or_else(|_| "vipctl".into());
     let question = |(file, words): (&'static str, &[&str])| {
         let mut command = Command::new(&program);
@@ -169,7 +173,7 @@ async fn collect(global: &Global, config: &Path) -> Vec<Part> {
 }
 
 /// Returns the options that a vipctl child process needs to connect to the same member.
-fn connection(global: &Global) -> Vec<OsString> {
+fn connection(global: &GlobalArguments) -> Vec<OsString> {
     let mut options: Vec<OsString> =
         global.endpoints.iter().map(|url| format!("--endpoint={url}").into()).collect();
     options.push(format!("--timeout={}ms", global.timeout.as_millis()).into());
@@ -225,7 +229,7 @@ async fn get_metrics(address: SocketAddr) -> Result<String, BoxError> {
 }
 
 /// Scrubs `parts` and packs them into a compressed archive whose top-level directory is `name`.
-fn pack(name: &str, parts: &[Part], scrubber: &Scrubber) -> std::io::Result<Vec<u8>> {
+fn pack(name: &str, parts: &[BugReportFile], scrubber: &SecretScrubber) -> std::io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), flate2::Compression::default()));
     for (file, part) in parts {
         let text = scrubber.scrub(&part.clone().unwrap_or_else(|why| format!("missing: {why}\n")));

@@ -33,12 +33,12 @@ const SECRET_DIGITS_MIN: usize = 17;
 /// session tokens and PEM lines are longer.
 const TOKEN_LENGTH_MIN: usize = 40;
 
-pub(super) struct Scrubber {
+pub(super) struct SecretScrubber {
     /// The value of `aws.assume_role_external_id`. It is matched literally, because it has no recognizable format.
     external_id: Option<String>,
 }
 
-impl Scrubber {
+impl SecretScrubber {
     /// Creates a scrubber that also removes the external ID found in `configuration`. The text need not be valid TOML.
     pub(super) fn new(configuration: &str) -> Self {
         let text = without_comments(configuration);

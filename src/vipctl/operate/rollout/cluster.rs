@@ -3,11 +3,11 @@
 use futures_util::future::join_all;
 use serde::Deserialize;
 use tokio::time::timeout;
-use vipctl_common::error::{Error, Kind};
+use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::remote::SET_SSH;
 use vipctl_common::render::words;
-use vipctl_admin_client::{Client, Global};
-use vipd_config::bundle::Blueprint;
+use vipd_config::bundle::ClusterBlueprint;
 use vipd_model::Name;
 
 use super::host::{Facts, Host, REPLY_TIMEOUT, Script};
@@ -27,11 +27,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn reach(
-        global: &Global,
-        directory: Option<&Blueprint>,
+        global: &GlobalArguments,
+        directory: Option<&ClusterBlueprint>,
         options: &Options,
         witness_turn: WitnessTurn,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, CliError> {
         let status = match directory {
             Some(blueprint) => ask_hosts(blueprint, &options.skip).await?,
             None => ask_endpoints(global).await?,
@@ -51,14 +51,18 @@ impl Cluster {
             }
         }
         if hosts.is_empty() {
-            return Err(Error::new(Kind::Usage, "--skip leaves no host to change", "skip fewer members"));
+            return Err(CliError::new(
+                CliErrorKind::Usage,
+                "--skip leaves no host to change",
+                "skip fewer members",
+            ));
         }
         Ok(Self { hosts, status, has_skipped: !options.skip.is_empty(), page, via: 0 })
     }
 
     /// Fetches a new status from any host.
-    pub(super) async fn look(&mut self) -> Result<(), Error> {
-        let mut failure = Error::bug("the rollout has no host");
+    pub(super) async fn look(&mut self) -> Result<(), CliError> {
+        let mut failure = CliError::bug("the rollout has no host");
         for (index, host) in self.hosts.iter().enumerate().cycle().skip(self.via).take(self.hosts.len()) {
             match host.status().await {
                 Ok(status) => {
@@ -86,25 +90,28 @@ impl Cluster {
         script: &Script,
         arguments: &[&str],
         input: &[u8],
-    ) -> Result<Vec<Facts>, Error> {
+    ) -> Result<Vec<Facts>, CliError> {
         let results = join_all(self.hosts.iter().map(|host| host.script(script, arguments, input))).await;
-        results.into_iter().collect::<Result<_, _>>().map_err(|error| Error { kind: Kind::Refused, ..error })
+        results
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|error| CliError { kind: CliErrorKind::Refused, ..error })
     }
 }
 
-async fn ask_endpoints(global: &Global) -> Result<Status, Error> {
-    let client = Client::new(global)?;
+async fn ask_endpoints(global: &GlobalArguments) -> Result<Status, CliError> {
+    let client = ClusterClient::new(global)?;
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
     if !status.has_quorum() {
         let cause = format!("{} has no majority", status.cluster);
-        return Err(Error::new(Kind::NoQuorum, cause, "see vipctl status"));
+        return Err(CliError::new(CliErrorKind::NoQuorum, cause, "see vipctl status"));
     }
-    serde_json::to_value(&status).and_then(Status::deserialize).map_err(Error::bug)
+    serde_json::to_value(&status).and_then(Status::deserialize).map_err(CliError::bug)
 }
 
 /// Asks the hosts of the directory over SSH, which needs neither the admin port nor an operator's key.
-async fn ask_hosts(blueprint: &Blueprint, skipped: &[Name]) -> Result<Status, Error> {
+async fn ask_hosts(blueprint: &ClusterBlueprint, skipped: &[Name]) -> Result<Status, CliError> {
     let mut failures = Vec::new();
     for host in blueprint.hosts.iter().filter(|host| !skipped.contains(&host.name)) {
         let address = host.address.to_string();
@@ -112,8 +119,8 @@ async fn ask_hosts(blueprint: &Blueprint, skipped: &[Name]) -> Result<Status, Er
             Ok(Ok((_, status))) if status.cluster == blueprint.cluster.as_str() => return Ok(status),
             Ok(Ok((host, _))) => in_another_cluster(&host),
             Ok(Err(error)) => error,
-            Err(_) => Error::new(
-                Kind::Unreachable,
+            Err(_) => CliError::new(
+                CliErrorKind::Unreachable,
                 format!("{} at {address}: ssh gets no answer", host.name),
                 SET_SSH,
             ),
@@ -122,22 +129,31 @@ async fn ask_hosts(blueprint: &Blueprint, skipped: &[Name]) -> Result<Status, Er
     }
     let causes = Vec::from_iter(failures.iter().map(|error| error.cause.as_str())).join("; ");
     let Some(first) = failures.into_iter().next() else {
-        return Err(Error::new(Kind::Usage, "--skip leaves no host to change", "skip fewer members"));
+        return Err(CliError::new(
+            CliErrorKind::Usage,
+            "--skip leaves no host to change",
+            "skip fewer members",
+        ));
     };
-    let kind = if first.kind == Kind::NoQuorum { Kind::NoQuorum } else { Kind::Unreachable };
-    Err(Error::new(kind, format!("no host shows the cluster {} ({causes})", blueprint.cluster), first.next))
+    let kind =
+        if first.kind == CliErrorKind::NoQuorum { CliErrorKind::NoQuorum } else { CliErrorKind::Unreachable };
+    Err(CliError::new(
+        kind,
+        format!("no host shows the cluster {} ({causes})", blueprint.cluster),
+        first.next,
+    ))
 }
 
 /// A login at a host that is down can take minutes, so this check precedes the first one.
-fn check_skipped(status: &Status, skipped: &[Name]) -> Result<(), Error> {
+fn check_skipped(status: &Status, skipped: &[Name]) -> Result<(), CliError> {
     if let Some(name) = skipped.iter().find(|name| status.member(name).is_none()) {
         let names = Vec::from_iter(status.members.iter().map(|member| &member.name));
         let cause = format!("--skip needs the name of a member, and {name} is none");
-        return Err(Error::new(Kind::Usage, cause, format!("name one of {}", words(&names))));
+        return Err(CliError::new(CliErrorKind::Usage, cause, format!("name one of {}", words(&names))));
     }
     match status.members.iter().find(|member| !member.reachable && !skipped.contains(&member.name)) {
-        Some(Member { name, .. }) => Err(Error::new(
-            Kind::Refused,
+        Some(Member { name, .. }) => Err(CliError::new(
+            CliErrorKind::Refused,
             format!("{name} does not answer, so no host was changed"),
             format!("bring {name} back, or add --skip {name}"),
         )),
@@ -145,12 +161,12 @@ fn check_skipped(status: &Status, skipped: &[Name]) -> Result<(), Error> {
     }
 }
 
-async fn log_in(member: &Member, status: &Status) -> Result<Host, Error> {
+async fn log_in(member: &Member, status: &Status) -> Result<Host, CliError> {
     let address = member.address();
     // The address comes from another machine, and ssh would read it as an option.
     if address.is_empty() || address.starts_with('-') {
         let cause = format!("{} has the peer address \"{}\", which names no host", member.name, member.peer);
-        return Err(Error::new(Kind::Refused, cause, format!("add --skip {}", member.name)));
+        return Err(CliError::new(CliErrorKind::Refused, cause, format!("add --skip {}", member.name)));
     }
     let (host, seen) = Host::log_in(&member.name, address, member.witness).await?;
     // Two VPCs often have the same addresses and names, and a wrong jump host leads to the other one.
@@ -158,9 +174,9 @@ async fn log_in(member: &Member, status: &Status) -> Result<Host, Error> {
     if seen.cluster == status.cluster && is_same { Ok(host) } else { Err(in_another_cluster(&host)) }
 }
 
-fn in_another_cluster(host: &Host) -> Error {
+fn in_another_cluster(host: &Host) -> CliError {
     host.error(
-        Kind::Refused,
+        CliErrorKind::Refused,
         format!("the vipd that ssh reaches at {} belongs to another cluster", host.address),
         "check where ssh logs in. For the cluster of a unit vipd@NAME, take the steps in MAINTENANCE.md by hand",
     )

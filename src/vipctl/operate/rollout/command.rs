@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::in_shell;
 
 use super::cluster::Cluster;
@@ -13,7 +13,7 @@ use super::gate::{self, RELOAD_WAIT, RETRY_PAUSE, START_WAIT, Scope};
 use super::host::{Host, REPLY_TIMEOUT, RUN_AGAIN, Script};
 use super::page::{Page, State};
 use super::{Action, Options, WitnessTurn};
-use crate::progress::Progress;
+use crate::progress::ProgressPrinter;
 
 const BOOT: Script = Script { name: "boot.sh", text: include_str!("boot.sh"), timeout: REPLY_TIMEOUT };
 
@@ -59,19 +59,19 @@ enum Outcome {
 }
 
 impl Command {
-    pub(super) fn new(arguments: &Arguments) -> Result<Self, Error> {
+    pub(super) fn new(arguments: &Arguments) -> Result<Self, CliError> {
         let line = match arguments.command.as_slice() {
             [line] => line.clone(),
             words => in_shell(words),
         };
         if line.trim().is_empty() {
             let next = "name one, as in vipctl rollout run 'systemctl reboot'";
-            return Err(Error::new(Kind::Usage, "the command is empty", next));
+            return Err(CliError::new(CliErrorKind::Usage, "the command is empty", next));
         }
         Ok(Self { line, drains: arguments.drain })
     }
 
-    async fn execute(&self, page: &Page, host: &Host, boot: &str) -> Result<Outcome, Error> {
+    async fn execute(&self, page: &Page, host: &Host, boot: &str) -> Result<Outcome, CliError> {
         let words = ["sh", "-c", "--", &self.line];
         let reply = tokio::select! {
             reply = host.remote.run_aloud(&words, &[]) => reply,
@@ -84,9 +84,11 @@ impl Command {
         reply.stdout.lines().for_each(|line| page.say(line));
         match reply.code {
             Some(0) => Ok(Outcome::Succeeded),
-            Some(code) if code <= SIGNAL_BASE => {
-                Err(host.error(Kind::Failed, format!("the command has exited with {code}"), RUN_AGAIN))
-            }
+            Some(code) if code <= SIGNAL_BASE => Err(host.error(
+                CliErrorKind::Failed,
+                format!("the command has exited with {code}"),
+                RUN_AGAIN,
+            )),
             Some(_) | None => Ok(Outcome::CutOff("a signal has terminated it".to_owned())),
         }
     }
@@ -95,7 +97,7 @@ impl Command {
 impl Action for Command {
     const WITNESS_TURN: WitnessTurn = WitnessTurn::BeforeOwner;
 
-    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
+    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
         if let Some(name) = cluster.status.missed_voter() {
             cluster.page.warn(format!(
                 "{name} is down. So while the command stops vipd on a host, there is no majority, and the VIP cannot fail over"
@@ -105,7 +107,7 @@ impl Action for Command {
         let checks = cluster.hosts.iter().map(async |host| {
             if host.script(&BOOT, &[], &[]).await?.is_true("is_leaving") {
                 let next = "wait for it, or cancel it with shutdown -c there";
-                return Err(host.error(Kind::Refused, "a shutdown is pending", next));
+                return Err(host.error(CliErrorKind::Refused, "a shutdown is pending", next));
             }
             Ok(())
         });
@@ -117,13 +119,17 @@ impl Action for Command {
         format!("{drain}run {}", self.line)
     }
 
-    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, Error> {
+    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, CliError> {
         let drains = self.drains && !host.is_witness;
         let was_drained = cluster.status.is_drained(&host.name);
         // Without a skipped member, the gate has checked this.
         if cluster.has_skipped && !host.is_witness && !cluster.status.has_successor_of(&host.name) {
             let next = "undrain or repair another member, and run the command again";
-            return Err(host.error(Kind::Refused, "no other member could take over its clients", next));
+            return Err(host.error(
+                CliErrorKind::Refused,
+                "no other member could take over its clients",
+                next,
+            ));
         }
         let ends_drain = drains && !was_drained;
         let undrain = ["undrain", host.name.as_str()];
@@ -158,7 +164,11 @@ impl Action for Command {
         let has_rebooted = await_service(cluster, host, &boot).await?;
         if let (Outcome::CutOff(why), false) = (outcome, has_rebooted) {
             let cause = format!("the result of the command is unknown, and the host has not rebooted: {why}");
-            return Err(host.error(Kind::Failed, cause, "check that host, and run the command again"));
+            return Err(host.error(
+                CliErrorKind::Failed,
+                cause,
+                "check that host, and run the command again",
+            ));
         }
         if ends_drain {
             host.vipctl_aloud(&undrain).await?;
@@ -175,14 +185,14 @@ impl Action for Command {
     }
 }
 
-async fn drain(cluster: &Cluster, host: &Host) -> Result<(), Error> {
+async fn drain(cluster: &Cluster, host: &Host) -> Result<(), CliError> {
     host.vipctl_aloud(&["drain", host.name.as_str(), "--until-idle"]).await?;
     // The drain may have taken minutes, in which another member can have failed.
     gate::others(cluster, host).await
 }
 
 /// Waits until the member is in service, and its host is not about to shut down. Returns true if the host has rebooted.
-async fn await_service(cluster: &mut Cluster, host: &Host, first_boot: &str) -> Result<bool, Error> {
+async fn await_service(cluster: &mut Cluster, host: &Host, first_boot: &str) -> Result<bool, CliError> {
     let until = Instant::now() + ABSENCE_LIMIT;
     let mut boot = await_host(host, until).await?;
     loop {
@@ -194,15 +204,15 @@ async fn await_service(cluster: &mut Cluster, host: &Host, first_boot: &str) -> 
             return verdict.map(|()| boot != first_boot);
         }
         if Instant::now() >= until {
-            return Err(host.error(Kind::Failed, "the host keeps rebooting", "read its console"));
+            return Err(host.error(CliErrorKind::Failed, "the host keeps rebooting", "read its console"));
         }
         boot = now;
     }
 }
 
 /// Waits until the host accepts a login, and is not about to shut down. Returns the id of its boot.
-async fn await_host(host: &Host, until: Instant) -> Result<String, Error> {
-    let mut progress = Progress::new();
+async fn await_host(host: &Host, until: Instant) -> Result<String, CliError> {
+    let mut progress = ProgressPrinter::new();
     let ended = loop {
         let why = match host.script(&BOOT, &[], &[]).await {
             Ok(facts) if !facts.is_true("is_leaving") => break Ok(facts.get("boot")),
@@ -212,7 +222,7 @@ async fn await_host(host: &Host, until: Instant) -> Result<String, Error> {
         if Instant::now() >= until {
             let cause =
                 format!("the host is not back after {} minutes ({why})", ABSENCE_LIMIT.as_secs() / 60);
-            break Err(host.error(Kind::Failed, cause, "read its console, or replace the host"));
+            break Err(host.error(CliErrorKind::Failed, cause, "read its console, or replace the host"));
         }
         progress.tell((), &format!("  waiting until {} is back", host.name));
         sleep(RETRY_PAUSE).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 
 use super::cluster::Cluster;
 use super::host::Host;
@@ -32,13 +32,13 @@ pub(super) enum Scope {
     All,
 }
 
-pub(super) async fn before_first_host(cluster: &Cluster) -> Result<(), Error> {
-    let host = cluster.hosts.first().ok_or_else(|| Error::bug("the rollout has no host"))?;
-    ask(cluster, host, Scope::All).await.map_err(|error| Error { kind: Kind::Refused, ..error })
+pub(super) async fn before_first_host(cluster: &Cluster) -> Result<(), CliError> {
+    let host = cluster.hosts.first().ok_or_else(|| CliError::bug("the rollout has no host"))?;
+    ask(cluster, host, Scope::All).await.map_err(|error| CliError { kind: CliErrorKind::Refused, ..error })
 }
 
 /// Fails unless the other hosts of the rollout are in service.
-pub(super) async fn others(cluster: &Cluster, host: &Host) -> Result<(), Error> {
+pub(super) async fn others(cluster: &Cluster, host: &Host) -> Result<(), CliError> {
     let others = cluster.hosts.iter().filter(|other| other.name != host.name);
     try_join_all(others.map(|other| ask(cluster, other, Scope::Member))).await.map(drop)
 }
@@ -49,7 +49,7 @@ pub(super) async fn wait(
     host: &Host,
     scope: Scope,
     limit: Duration,
-) -> Result<(), Error> {
+) -> Result<(), CliError> {
     let began = Instant::now();
     loop {
         let Err(error) = ask(cluster, host, scope).await else { return Ok(()) };
@@ -71,7 +71,7 @@ pub(super) async fn wait(
     }
 }
 
-async fn ask(cluster: &Cluster, host: &Host, scope: Scope) -> Result<(), Error> {
+async fn ask(cluster: &Cluster, host: &Host, scope: Scope) -> Result<(), CliError> {
     let result = match scope {
         Scope::Member => host.vipctl(&["in-service"], ATTEMPT_WAIT).await,
         Scope::All if cluster.has_skipped => {
@@ -82,7 +82,11 @@ async fn ask(cluster: &Cluster, host: &Host, scope: Scope) -> Result<(), Error> 
         Scope::All => host.vipctl(&["in-service", "--all"], ATTEMPT_WAIT).await.map_err(|error| {
             // The cause names the members that are not in service, and they may be others than the asked one.
             let unnamed = error.cause.trim_prefix(&format!("{}: ", host.name));
-            if error.kind == Kind::Refused { Error { cause: unnamed.to_owned(), ..error } } else { error }
+            if error.kind == CliErrorKind::Refused {
+                CliError { cause: unnamed.to_owned(), ..error }
+            } else {
+                error
+            }
         }),
     };
     result.map_err(|mut error| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::in_shell;
 use vipd_model::Name;
 
@@ -75,9 +75,13 @@ pub(super) struct Haproxy<'a> {
 }
 
 impl<'a> Haproxy<'a> {
-    pub(super) fn new(arguments: &'a Arguments) -> Result<Self, Error> {
+    pub(super) fn new(arguments: &'a Arguments) -> Result<Self, CliError> {
         if arguments.request.as_ref().is_some_and(|request| request.trim().is_empty()) {
-            return Err(Error::new(Kind::Usage, "--try has no command", "give it one, or leave it out"));
+            return Err(CliError::new(
+                CliErrorKind::Usage,
+                "--try has no command",
+                "give it one, or leave it out",
+            ));
         }
         let mut content = super::read(&arguments.file, BYTES_MAX)?;
         if BYTE_ORDER_MARKS.iter().any(|mark| content.starts_with(mark)) {
@@ -100,23 +104,23 @@ impl<'a> Haproxy<'a> {
         self.targets.len() > 1 && checksums.len() == 1
     }
 
-    async fn step(&self, host: &Host, step: &str, more: &[&str]) -> Result<Facts, Error> {
+    async fn step(&self, host: &Host, step: &str, more: &[&str]) -> Result<Facts, CliError> {
         let [path, seen, is_mounted] = ["path", "seen", "is_mounted"].map(|key| self.fact(host, key));
         host.script(&SCRIPT, &[&[step, &path, &seen, &is_mounted], more].concat(), &self.content).await
     }
 
     /// Returns once HAProxy runs the file that the host has. Returns true if that is the new file.
-    async fn reload(&self, cluster: &mut Cluster, host: &Host) -> Result<bool, Error> {
+    async fn reload(&self, cluster: &mut Cluster, host: &Host) -> Result<bool, CliError> {
         let before = self.step(host, "reload", &[]).await?.get("processes");
         // This wait is short, so that a refused reload does not cost the whole wait of the gate.
         match host.vipctl(&["in-service", "--reloaded", "--votes"], self.load_wait).await {
-            Err(error) if error.kind == Kind::Usage => {
+            Err(error) if error.kind == CliErrorKind::Usage => {
                 let wait = self.load_wait.max(BLIND_WAIT);
                 cluster.page.warn(format!("{error}. The rollout waits {} seconds instead", wait.as_secs()));
                 sleep(wait).await;
             }
-            Err(error) if error.kind == Kind::Refused => {
-                return Err(Error { cause: format!("{error}. See journalctl -u haproxy there"), ..error });
+            Err(error) if error.kind == CliErrorKind::Refused => {
+                return Err(CliError { cause: format!("{error}. See journalctl -u haproxy there"), ..error });
             }
             result => result?,
         }
@@ -124,7 +128,7 @@ impl<'a> Haproxy<'a> {
         Ok(self.step(host, "verify", &[&before]).await?.is_true("is_new"))
     }
 
-    async fn restore(&self, cluster: &mut Cluster, host: &Host) -> Result<(), Error> {
+    async fn restore(&self, cluster: &mut Cluster, host: &Host) -> Result<(), CliError> {
         self.step(host, "restore", &[]).await?;
         let reload = host.remote.line(&["systemctl", "reload", "haproxy"]);
         let detail = format!("it has its old file back, but HAProxy may still run the new one: {reload}");
@@ -151,13 +155,13 @@ impl<'a> Haproxy<'a> {
 impl Action for Haproxy<'_> {
     const WITNESS_TURN: WitnessTurn = WitnessTurn::Never;
 
-    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
+    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
         let file = self.arguments.file.display();
         cluster.page.heading(&format!("checking {file} with the HAProxy of each host"));
         let began = Instant::now();
         let found = cluster.check(&SCRIPT, &["check"], &self.content).await;
         let found = found
-            .map_err(|error| Error { cause: error.cause.replace("FILE", &file.to_string()), ..error })?;
+            .map_err(|error| CliError { cause: error.cause.replace("FILE", &file.to_string()), ..error })?;
         self.load_wait = LOAD_WAIT + began.elapsed() * CHECK_TIMES_PER_LOAD;
         // If all hosts have the file, the operator may have finished an interrupted rollout by hand, long ago.
         let is_under_way = !found.iter().all(|facts| facts.is_true("is_new"));
@@ -194,7 +198,7 @@ impl Action for Haproxy<'_> {
         }
     }
 
-    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, Error> {
+    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, CliError> {
         let before = cluster.status.backends(&host.name);
         if !self.had_new_file(host) || self.changed.iter().any(|one| one.name == host.name) {
             self.changed.retain(|one| one.name != host.name);
@@ -211,7 +215,7 @@ impl Action for Haproxy<'_> {
         if !self.reload(cluster, host).await? {
             let cause = format!("another program has replaced {}", self.fact(host, "path"));
             return Err(host.error(
-                Kind::Failed,
+                CliErrorKind::Failed,
                 cause,
                 "make the change in the tool that manages that file",
             ));
@@ -231,7 +235,7 @@ impl Action for Haproxy<'_> {
         join_all(cluster.hosts.iter().map(|host| self.step(host, "finish", &[]))).await;
     }
 
-    async fn undo(&mut self, cluster: &mut Cluster, error: Error) -> Error {
+    async fn undo(&mut self, cluster: &mut Cluster, error: CliError) -> CliError {
         if self.changed.is_empty() {
             return error;
         }
@@ -254,12 +258,12 @@ impl Action for Haproxy<'_> {
                 cluster.page.warn(format!("after going back, {failure}"));
             }
         }
-        Error::new(Kind::Failed, error.cause, next)
+        CliError::new(CliErrorKind::Failed, error.cause, next)
     }
 }
 
 /// The gate knows only the declared backends, and a standby has no clients that would show the loss of another one.
-async fn check_backends(cluster: &mut Cluster, host: &Host, before: &Backends) -> Result<(), Error> {
+async fn check_backends(cluster: &mut Cluster, host: &Host, before: &Backends) -> Result<(), CliError> {
     let began = Instant::now();
     let now = loop {
         cluster.look().await?;
@@ -267,7 +271,11 @@ async fn check_backends(cluster: &mut Cluster, host: &Host, before: &Backends) -
         let has_lost_all = before.has_server == Some(true) && now.has_server == Some(false);
         if has_lost_all && began.elapsed() >= RELOAD_WAIT {
             let cause = "with the new file, no backend has a working server";
-            return Err(host.error(Kind::Failed, cause, "check the addresses and ports of the servers"));
+            return Err(host.error(
+                CliErrorKind::Failed,
+                cause,
+                "check the addresses and ports of the servers",
+            ));
         }
         if !has_lost_all && (!now.some_unknown || began.elapsed() >= BLIND_WAIT) {
             break now;
@@ -284,7 +292,7 @@ async fn check_backends(cluster: &mut Cluster, host: &Host, before: &Backends) -
     Ok(())
 }
 
-async fn try_request(host: &Host, request: &str) -> Result<(), Error> {
+async fn try_request(host: &Host, request: &str) -> Result<(), CliError> {
     let mut shell = tokio::process::Command::new("sh");
     shell.args(["-c", "--", request]).env("ADDRESS", &host.address).env("MEMBER", host.name.as_str());
     let why = match timeout(TRY_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await {
@@ -298,5 +306,9 @@ async fn try_request(host: &Host, request: &str) -> Result<(), Error> {
         Ok(Err(error)) => format!("cannot be run: {error}"),
         Err(_) => format!("has not returned within {} s", TRY_TIMEOUT.as_secs()),
     };
-    Err(host.error(Kind::Failed, format!("the command of --try {}", why.trim_end()), "check that command"))
+    Err(host.error(
+        CliErrorKind::Failed,
+        format!("the command of --try {}", why.trim_end()),
+        "check that command",
+    ))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tokio::time::timeout;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::remote::{NoLogin, Remote, Reply, SET_SSH};
-use vipd_config::Document;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::remote::{SET_SSH, SshCommandResult, SshError, SshHost};
+use vipd_config::ConfigDocument;
 use vipd_model::Name;
 
 use super::status::Status;
@@ -27,7 +27,7 @@ pub(super) struct Host {
     pub name: Name,
     pub address: String,
     pub is_witness: bool,
-    pub remote: Remote,
+    pub remote: SshHost,
     /// Set if `admin.socket` is not the default.
     endpoint: Option<String>,
 }
@@ -59,18 +59,18 @@ impl Host {
         name: &Name,
         address: &str,
         is_witness: bool,
-    ) -> Result<(Self, Status), Error> {
-        let remote = Remote::log_in(address).await.map_err(|why| {
+    ) -> Result<(Self, Status), CliError> {
+        let remote = SshHost::log_in(address).await.map_err(|why| {
             let next = match why {
-                NoLogin::Down(_) => format!("if {name} is down, add --skip {name}; {SET_SSH}"),
-                NoLogin::Denied(_) | NoLogin::Lost(_) => SET_SSH.to_owned(),
+                SshError::Down(_) => format!("if {name} is down, add --skip {name}; {SET_SSH}"),
+                SshError::Denied(_) | SshError::Lost(_) => SET_SSH.to_owned(),
             };
-            Error::new(Kind::Refused, format!("{name} at {address}: {why}"), next)
+            CliError::new(CliErrorKind::Refused, format!("{name} at {address}: {why}"), next)
         })?;
         let mut host =
             Self { name: name.clone(), address: address.to_owned(), is_witness, remote, endpoint: None };
         let mut status = host.status().await;
-        if status.as_ref().is_err_and(|error| error.kind == Kind::Unreachable)
+        if status.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable)
             && let Some(socket) = host.configured_socket().await
         {
             host.endpoint = Some(format!("unix:{socket}"));
@@ -82,16 +82,17 @@ impl Host {
     async fn configured_socket(&self) -> Option<String> {
         let reply = self.run(&["cat", CONFIGURATION], &[], REPLY_TIMEOUT).await.ok()?;
         let greeting = self.run(&["true"], &[], REPLY_TIMEOUT).await.ok()?.stdout;
-        let document = Document::parse(reply.stdout.trim_prefix(&greeting).as_bytes(), CONFIGURATION).ok()?;
+        let document =
+            ConfigDocument::parse(reply.stdout.trim_prefix(&greeting).as_bytes(), CONFIGURATION).ok()?;
         Some(document.get("admin.socket")?.as_str()?.to_owned())
     }
 
     /// Fails without a majority.
-    pub(super) async fn status(&self) -> Result<Status, Error> {
+    pub(super) async fn status(&self) -> Result<Status, CliError> {
         let reply = self.run(&self.vipctl_words(&["status", "-o", "json"]), &[], REPLY_TIMEOUT).await?;
         match reply.json() {
-            Some(_) if kind_of(&reply) == Kind::NoQuorum => {
-                Err(self.error(Kind::NoQuorum, "its vipd reaches no majority", "see vipctl status"))
+            Some(_) if kind_of(&reply) == CliErrorKind::NoQuorum => {
+                Err(self.error(CliErrorKind::NoQuorum, "its vipd reaches no majority", "see vipctl status"))
             }
             Some(status) => Ok(status),
             None => Err(self.vipctl_error(&reply)),
@@ -99,7 +100,7 @@ impl Host {
     }
 
     /// Runs `vipctl WORDS --wait WAIT`.
-    pub(super) async fn vipctl(&self, words: &[&str], wait: Duration) -> Result<(), Error> {
+    pub(super) async fn vipctl(&self, words: &[&str], wait: Duration) -> Result<(), CliError> {
         let time = format!("{}s", wait.as_secs());
         let words = self.vipctl_words(&[words, &["--wait", &time, "-o", "json"]].concat());
         // After its wait, `in-service --reloaded` watches HAProxy for another 20 seconds at most.
@@ -107,7 +108,7 @@ impl Host {
     }
 
     /// Runs `vipctl WORDS` for as long as that takes, and shows its progress.
-    pub(super) async fn vipctl_aloud(&self, words: &[&str]) -> Result<(), Error> {
+    pub(super) async fn vipctl_aloud(&self, words: &[&str]) -> Result<(), CliError> {
         let words = self.vipctl_words(&[words, &["-o", "json"]].concat());
         self.check_vipctl(&self.remote.run_aloud(&words, &[]).await.map_err(|why| self.ssh_error(why))?)
     }
@@ -117,7 +118,7 @@ impl Host {
         script: &Script,
         arguments: &[&str],
         input: &[u8],
-    ) -> Result<Facts, Error> {
+    ) -> Result<Facts, CliError> {
         // sudo logs the whole command, so leave the comments out.
         let lines = include_str!("common.sh").lines().chain(script.text.lines()).map(str::trim_start);
         let text = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#'))).join("\n");
@@ -131,14 +132,14 @@ impl Host {
         let cause = facts.get("cause");
         if cause.is_empty() {
             let cause = format!("the script {} has failed: {}", script.name, reply.complaint());
-            return Err(self.error(Kind::Failed, cause, RUN_AGAIN));
+            return Err(self.error(CliErrorKind::Failed, cause, RUN_AGAIN));
         }
-        Err(self.error(Kind::Failed, cause, facts.get("next")))
+        Err(self.error(CliErrorKind::Failed, cause, facts.get("next")))
     }
 
     /// Returns an error that names this member.
-    pub(super) fn error(&self, kind: Kind, cause: impl Display, next: impl Into<String>) -> Error {
-        Error::new(kind, format!("{}: {cause}", self.name), next)
+    pub(super) fn error(&self, kind: CliErrorKind, cause: impl Display, next: impl Into<String>) -> CliError {
+        CliError::new(kind, format!("{}: {cause}", self.name), next)
     }
 
     /// Returns the line that a user would type to run `vipctl WORDS` there.
@@ -146,7 +147,12 @@ impl Host {
         self.remote.line(&self.vipctl_words(words))
     }
 
-    async fn run(&self, words: &[impl AsRef<str>], input: &[u8], limit: Duration) -> Result<Reply, Error> {
+    async fn run(
+        &self,
+        words: &[impl AsRef<str>],
+        input: &[u8],
+        limit: Duration,
+    ) -> Result<SshCommandResult, CliError> {
         match timeout(limit, self.remote.run(words, input)).await {
             Ok(reply) => reply.map_err(|why| self.ssh_error(why)),
             Err(_) => Err(self.ssh_error(format!("ssh has not returned within {} s", limit.as_secs()))),
@@ -158,23 +164,23 @@ impl Host {
         ["vipctl"].into_iter().chain(words.iter().copied()).chain(endpoint).map(str::to_owned).collect()
     }
 
-    fn check_vipctl(&self, reply: &Reply) -> Result<(), Error> {
+    fn check_vipctl(&self, reply: &SshCommandResult) -> Result<(), CliError> {
         if reply.is_ok() { Ok(()) } else { Err(self.vipctl_error(reply)) }
     }
 
-    fn vipctl_error(&self, reply: &Reply) -> Error {
+    fn vipctl_error(&self, reply: &SshCommandResult) -> CliError {
         match reply.json() {
             Some(ErrorPage { error }) => self.error(kind_of(reply), error.cause, error.next),
             None => self.error(
-                Kind::Failed,
+                CliErrorKind::Failed,
                 format!("sudo vipctl has printed no result: {}", reply.complaint()),
                 "check that the host has the package of vipd, and allows sudo without a password",
             ),
         }
     }
 
-    fn ssh_error(&self, why: impl Display) -> Error {
-        self.error(Kind::Failed, why, "check that host, and run the command again")
+    fn ssh_error(&self, why: impl Display) -> CliError {
+        self.error(CliErrorKind::Failed, why, "check that host, and run the command again")
     }
 }
 
@@ -190,8 +196,9 @@ impl Facts {
     }
 }
 
-fn kind_of(reply: &Reply) -> Kind {
+fn kind_of(reply: &SshCommandResult) -> CliErrorKind {
     let code = reply.code.and_then(|code| u8::try_from(code).ok()).map(std::process::ExitCode::from);
-    let kinds = [Kind::Usage, Kind::NoQuorum, Kind::Refused, Kind::Unreachable];
-    kinds.into_iter().find(|kind| Some(kind.exit_code()) == code).unwrap_or(Kind::Failed)
+    let kinds =
+        [CliErrorKind::Usage, CliErrorKind::NoQuorum, CliErrorKind::Refused, CliErrorKind::Unreachable];
+    kinds.into_iter().find(|kind| Some(kind.exit_code()) == code).unwrap_or(CliErrorKind::Failed)
 }

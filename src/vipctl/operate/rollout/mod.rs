@@ -24,15 +24,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use vipctl_common::error::{Error, Kind};
-use vipctl_admin_client::Global;
-use vipd_config::bundle::Blueprint;
+use vipctl_admin_client::GlobalArguments;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_config::bundle::ClusterBlueprint;
 use vipd_model::Name;
 
 use self::cluster::Cluster;
 use self::host::Host;
 use self::page::State;
-use crate::signals::Signals;
+use crate::signals::InterruptSignals;
 
 /// Roll out haproxy.cfg, a package or a command, on one host at a time
 ///
@@ -85,30 +85,30 @@ trait Action {
     const WITNESS_TURN: WitnessTurn;
 
     /// Finds what would fail on any host, and changes nothing.
-    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), Error>;
+    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), CliError>;
 
     /// Says what [`Self::change`] is going to do.
     fn plan(&self, host: &Host) -> String;
 
     /// Changes `host`, and waits for the gate. Keeps the host's state on the page true at every `await`, because a signal can
     /// cancel the change there. Returns what the host has now.
-    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, Error>;
+    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, CliError>;
 
     /// Runs after the last host.
     async fn finish(&mut self, _: &mut Cluster) {}
 
     /// Runs after a failure. Returns the error to report.
-    async fn undo(&mut self, _: &mut Cluster, error: Error) -> Error {
+    async fn undo(&mut self, _: &mut Cluster, error: CliError) -> CliError {
         error
     }
 }
 
 /// `directory` is the cluster in the directory of `vipctl init`, if that stands in for `--endpoint`.
 pub async fn run(
-    global: &Global,
-    directory: Option<&Blueprint>,
+    global: &GlobalArguments,
+    directory: Option<&ClusterBlueprint>,
     arguments: &Arguments,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, CliError> {
     let joined = |later: &Options| Options {
         skip: [arguments.options.skip.as_slice(), &later.skip].concat(),
         dry_run: arguments.options.dry_run || later.dry_run,
@@ -128,13 +128,14 @@ pub async fn run(
 
 async fn start<A: Action>(
     mut action: A,
-    global: &Global,
-    directory: Option<&Blueprint>,
+    global: &GlobalArguments,
+    directory: Option<&ClusterBlueprint>,
     options: Options,
-) -> Result<ExitCode, Error> {
+) -> Result<ExitCode, CliError> {
     let mut cluster = Cluster::reach(global, directory, &options, A::WITNESS_TURN).await?;
     let next = "run the command again to finish it, but first see to any host that is unfinished";
-    let mut signals = Signals::catch(Error::new(Kind::Failed, "the rollout was interrupted", next))?;
+    let mut signals =
+        InterruptSignals::catch(CliError::new(CliErrorKind::Failed, "the rollout was interrupted", next))?;
     let work = async {
         action.check(&mut cluster).await?;
         if options.dry_run {
@@ -149,7 +150,7 @@ async fn start<A: Action>(
     cluster.page.conclude(ended.err())
 }
 
-async fn roll<A: Action>(action: &mut A, cluster: &mut Cluster) -> Result<(), Error> {
+async fn roll<A: Action>(action: &mut A, cluster: &mut Cluster) -> Result<(), CliError> {
     gate::before_first_host(cluster).await?;
     let mut waiting = cluster.hosts.clone();
     while !waiting.is_empty() {
@@ -165,7 +166,7 @@ async fn roll<A: Action>(action: &mut A, cluster: &mut Cluster) -> Result<(), Er
     Ok(())
 }
 
-async fn forecast<A: Action>(action: &A, cluster: &mut Cluster) -> Result<(), Error> {
+async fn forecast<A: Action>(action: &A, cluster: &mut Cluster) -> Result<(), CliError> {
     gate::before_first_host(cluster).await?;
     let mut hosts = cluster.hosts.clone();
     cluster.sort(&mut hosts, A::WITNESS_TURN);
@@ -176,7 +177,7 @@ async fn forecast<A: Action>(action: &A, cluster: &mut Cluster) -> Result<(), Er
 }
 
 /// Reads the file that is to be rolled out.
-fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Error> {
+fn read(path: &Path, limit: u64) -> Result<Vec<u8>, CliError> {
     let bytes = std::fs::File::open(path).and_then(|file| vipd_config::file::read_at_most(file, limit));
     let why = match bytes {
         Ok(bytes) if !bytes.is_empty() => return Ok(bytes),
@@ -184,5 +185,5 @@ fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Error> {
         Err(error) => error.to_string(),
     };
     let cause = format!("{} cannot be rolled out: {why}", path.display());
-    Err(Error::new(Kind::Usage, cause, "name the new file, on this machine"))
+    Err(CliError::new(CliErrorKind::Usage, cause, "name the new file, on this machine"))
 }

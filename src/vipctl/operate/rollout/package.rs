@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::time::{Instant, sleep};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 
 use super::cluster::Cluster;
 use super::gate::{self, RETRY_PAUSE, START_WAIT, Scope};
@@ -54,13 +54,13 @@ pub(super) struct Package {
 }
 
 impl Package {
-    pub(super) fn new(arguments: &Arguments) -> Result<Self, Error> {
+    pub(super) fn new(arguments: &Arguments) -> Result<Self, CliError> {
         let content = super::read(&arguments.file, BYTES_MAX)?;
         let Some((format, _)) = FORMATS.into_iter().find(|(_, magic)| content.starts_with(magic)) else {
             let cause = format!("{} is neither a .deb nor an .rpm", arguments.file.display());
             let next =
                 "name a package. For the archive, take the steps in MAINTENANCE.md, \"Upgrade\", by hand";
-            return Err(Error::new(Kind::Usage, cause, next));
+            return Err(CliError::new(CliErrorKind::Usage, cause, next));
         };
         Ok(Self { content, format, version: String::new() })
     }
@@ -69,7 +69,7 @@ impl Package {
 impl Action for Package {
     const WITNESS_TURN: WitnessTurn = WitnessTurn::AfterOwner;
 
-    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
+    async fn check(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
         check_majority(cluster)?;
         cluster.page.heading("checking the package on each host");
         let found = cluster.check(&SCRIPT, &["check", self.format], &self.content).await?;
@@ -81,7 +81,7 @@ impl Action for Package {
         format!("install vipd {}, and restart it", self.version)
     }
 
-    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, Error> {
+    async fn change(&mut self, cluster: &mut Cluster, host: &Host) -> Result<String, CliError> {
         cluster.page.set(host, State::Unfinished, "it may have the new package, but vipd was not restarted");
         if host.script(&SCRIPT, &["install", self.format], &self.content).await?.is_true("is_running") {
             cluster.page.say("vipd runs this program already, and is not restarted");
@@ -110,14 +110,14 @@ impl Action for Package {
 }
 
 /// The gate does not watch a skipped member.
-fn check_majority(cluster: &Cluster) -> Result<(), Error> {
+fn check_majority(cluster: &Cluster) -> Result<(), CliError> {
     let Some(name) = cluster.status.missed_voter() else { return Ok(()) };
     let cause = format!("a restart of vipd would cost the majority, because {name} is down");
-    Err(Error::new(Kind::Refused, cause, format!("bring {name} back, or replace it")))
+    Err(CliError::new(CliErrorKind::Refused, cause, format!("bring {name} back, or replace it")))
 }
 
 /// Makes `host` the owner again. Otherwise `relay.limit_s` would reset the connections that it has kept.
-async fn return_vip(cluster: &mut Cluster, host: &Host) -> Result<(), Error> {
+async fn return_vip(cluster: &mut Cluster, host: &Host) -> Result<(), CliError> {
     let until = Instant::now() + RETURN_WAIT;
     loop {
         cluster.look().await?;
@@ -129,9 +129,11 @@ async fn return_vip(cluster: &mut Cluster, host: &Host) -> Result<(), Error> {
                 cluster.page.say("the restart has moved the VIP, and the VIP has returned");
                 return Ok(());
             }
-            Err(error) if error.kind == Kind::Refused && Instant::now() < until => sleep(RETRY_PAUSE).await,
+            Err(error) if error.kind == CliErrorKind::Refused && Instant::now() < until => {
+                sleep(RETRY_PAUSE).await
+            }
             Err(error) => {
-                return Err(Error { cause: format!("the VIP has not returned to {error}"), ..error });
+                return Err(CliError { cause: format!("the VIP has not returned to {error}"), ..error });
             }
         }
     }
@@ -142,7 +144,7 @@ fn return_words(host: &Host) -> [&str; 3] {
 }
 
 /// A member works only with its own release and the neighbouring ones, and a downgrade has steps of its own.
-fn check_version(member: &Member, version: &str) -> Result<(), Error> {
+fn check_version(member: &Member, version: &str) -> Result<(), CliError> {
     let release = |version: &str| -> Option<(u32, u32)> {
         let mut numbers = version.split('.').map(|number| number.parse().ok());
         Some((numbers.next()??, numbers.next()??))
@@ -156,5 +158,5 @@ fn check_version(member: &Member, version: &str) -> Result<(), Error> {
         return Ok(());
     };
     let cause = format!("the package has version {version}, but {} runs {}", member.name, member.version);
-    Err(Error::new(Kind::Refused, cause, next))
+    Err(CliError::new(CliErrorKind::Refused, cause, next))
 }

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{self, Column, Tone, clean, tone};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{self, TableColumn, TextStyle, clean, tone};
 use vipd_model::Name;
 
 use super::host::Host;
@@ -26,14 +26,14 @@ pub(super) enum State {
 #[derive(Serialize)]
 pub(super) struct Page {
     #[serde(skip)]
-    output: Output,
+    output: OutputFormat,
     dry_run: bool,
     /// The members in the order of their turns.
     order: Vec<Name>,
     hosts: Vec<Row>,
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<Error>,
+    error: Option<CliError>,
 }
 
 #[derive(Serialize)]
@@ -45,7 +45,7 @@ struct Row {
 }
 
 impl Page {
-    pub(super) fn new(output: Output, dry_run: bool) -> Self {
+    pub(super) fn new(output: OutputFormat, dry_run: bool) -> Self {
         Self { output, dry_run, order: Vec::new(), hosts: Vec::new(), warnings: Vec::new(), error: None }
     }
 
@@ -72,8 +72,8 @@ impl Page {
     pub(super) fn heading(&self, line: &str) {
         let line = clean(line) + "\n";
         match self.output {
-            Output::Table => console::say_last(&line),
-            Output::Json => console::complain(&line),
+            OutputFormat::Table => console::say_last(&line),
+            OutputFormat::Json => console::complain(&line),
         }
     }
 
@@ -90,15 +90,15 @@ impl Page {
     }
 
     /// Prints the result, and returns the exit code.
-    pub(super) fn conclude(mut self, error: Option<Error>) -> Result<ExitCode, Error> {
+    pub(super) fn conclude(mut self, error: Option<CliError>) -> Result<ExitCode, CliError> {
         // The other kinds promise that nothing has changed.
         let has_changed =
             self.hosts.iter().any(|row| !matches!(row.state, State::Unchanged | State::Skipped));
-        self.error =
-            error.map(|error| if has_changed { Error { kind: Kind::Failed, ..error } } else { error });
+        self.error = error
+            .map(|error| if has_changed { CliError { kind: CliErrorKind::Failed, ..error } } else { error });
         self.output.print(&self, || self.text())?;
         let Some(error) = &self.error else { return Ok(ExitCode::SUCCESS) };
-        if self.output == Output::Table {
+        if self.output == OutputFormat::Table {
             console::report(error, self.output);
         }
         Ok(error.kind.exit_code())
@@ -108,14 +108,14 @@ impl Page {
         let rows = self.hosts.iter().map(|row| {
             let state = match row.state {
                 State::Unchanged => "unchanged".to_owned(),
-                State::Skipped => tone(Tone::Warn, "skipped"),
-                State::Unfinished => tone(Tone::Bad, "unfinished"),
-                State::Done => tone(Tone::Good, "done"),
-                State::Restored => tone(Tone::Warn, "restored"),
+                State::Skipped => tone(TextStyle::Warn, "skipped"),
+                State::Unfinished => tone(TextStyle::Bad, "unfinished"),
+                State::Done => tone(TextStyle::Good, "done"),
+                State::Restored => tone(TextStyle::Warn, "restored"),
             };
             vec![row.name.to_string(), clean(&row.address), state, clean(&row.detail)]
         });
         // The details are not wrapped, because some end in a command.
-        format!("\n{}", render::table(&["MEMBER", "ADDRESS", "STATE", "DETAIL"].map(Column::left), rows))
+        format!("\n{}", render::table(&["MEMBER", "ADDRESS", "STATE", "DETAIL"].map(TableColumn::left), rows))
     }
 }

@@ -8,9 +8,9 @@ mod watch;
 use std::process::ExitCode;
 
 use clap::Args;
-use vipctl_common::console::Output;
-use vipctl_common::error::Error;
-use vipctl_admin_client::Client;
+use vipctl_admin_client::ClusterClient;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::CliError;
 
 use crate::view;
 
@@ -49,7 +49,7 @@ Examples:
   vipctl status --watch
   vipctl status -o json | jq -r .owner
   vipctl status -o json | jq -r '.problem_details[].key'")]
-pub struct Arguments {
+pub struct StatusArguments {
     /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
     #[arg(long, short)]
     watch: bool,
@@ -57,7 +57,11 @@ pub struct Arguments {
 
 const OUTAGE_EXIT_CODE: u8 = 6;
 
-pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+pub async fn run(
+    client: &ClusterClient,
+    output: OutputFormat,
+    arguments: &StatusArguments,
+) -> Result<ExitCode, CliError> {
     if arguments.watch {
         return watch::run(client, output).await;
     }

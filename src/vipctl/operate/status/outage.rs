@@ -1,7 +1,7 @@
 //! Decides whether `status` exits with 6. Each condition is that of a critical alert in `vipd-alerts.yml`, so that a site without
 //! Prometheus is paged for the same outages. `tests/vipctl/paging.rs` compares the two.
 
-use vipd_api::problem::Kind;
+use vipd_api::problem::ProblemKind;
 use vipd_api::proto::{Member, Status};
 use vipd_api::routes::is_leftover;
 use vipd_api::verdict::Verdict;
@@ -26,7 +26,7 @@ fn has_stuck_route(status: &Status) -> bool {
 /// An owner keeps its lease if it loses the right to own the VIP, and finds no successor.
 fn lacks_owner(status: &Status) -> bool {
     status.lease_remaining_ms.is_none()
-        && status.problem_details.iter().any(|problem| problem.kind() == Kind::NoEligibleOwner)
+        && status.problem_details.iter().any(|problem| problem.kind() == ProblemKind::NoEligibleOwner)
 }
 
 fn is_haproxy_down_everywhere(status: &Status) -> bool {

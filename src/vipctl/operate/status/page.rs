@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, dash, tone};
 use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
-use vipd_api::problem::{self, Names, Severity, per_resource};
+use vipd_api::problem::{self, NameList, ProblemSeverity, per_resource};
 use vipd_api::proto::{Member, Move, Problem, Route, Status, VipRoutes};
 use vipd_api::relay::forwarding;
 use vipd_api::routes::is_zonal;
 use vipd_api::verdict::Verdict;
 use vipd_api::words::{ClusterState, HealthState, MemberRole, RouteState};
-use vipctl_common::render::{self, Column, Tone, Width, clean, dash, tone};
 use vipd_model::cut;
 
 use super::service;
@@ -36,12 +36,14 @@ fn routes(status: &Status) -> impl Iterator<Item = (&VipRoutes, &Route)> {
 
 /// Renders the whole status as human-readable text.
 pub(super) fn text(status: &Status) -> String {
-    let width = Width::of_stdout();
+    let width = TerminalWidth::of_stdout();
     let problems = status.problem_details.clone();
     let mut page = width.paragraph("", &headline(status, width));
     page.push_str(&problem_lines(&problems, is_large(status), width));
     if status.set_up_by_init && problems.iter().any(|problem| !problem.remedy.is_empty()) {
-        page.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, "note:")), CHANGES_GO_THROUGH_INIT));
+        page.push_str(
+            &width.paragraph(&format!("  {} ", tone(TextStyle::Dim, "note:")), CHANGES_GO_THROUGH_INIT),
+        );
     }
     page.push('\n');
     page.push_str(&member_table(status, &problems, width));
@@ -62,14 +64,14 @@ pub(super) fn text(status: &Status) -> String {
         let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
         let words = moves::move_in_words(&Move { reason, ..last.clone() });
         page.push('\n');
-        let at = tone(Tone::Dim, &moves::time_ms(&last.at));
+        let at = tone(TextStyle::Dim, &moves::time_ms(&last.at));
         page.push_str(&width.paragraph("last move  ", &format!("{at}  {words}")));
     }
     render::wrap_long_lines(&page)
 }
 
 /// Renders each problem as a paragraph, followed by its remedy and its remarks. A cause and its advice appear only once.
-fn problem_lines(problems: &[Problem], folds: bool, width: Width) -> String {
+fn problem_lines(problems: &[Problem], folds: bool, width: TerminalWidth) -> String {
     let mut shown: Vec<(&Problem, String)> = Vec::new();
     for problem in problems {
         if !problem.repeats_cause {
@@ -83,8 +85,8 @@ fn problem_lines(problems: &[Problem], folds: bool, width: Width) -> String {
     let mut lines = String::new();
     for (at, ((problem, advice), folded)) in shown.iter().enumerate() {
         let mark = match problem.severity() {
-            Severity::Error | Severity::Notice => tone(Tone::Warn, "!"),
-            Severity::Warning => tone(Tone::Dim, "warning:"),
+            ProblemSeverity::Error | ProblemSeverity::Notice => tone(TextStyle::Warn, "!"),
+            ProblemSeverity::Warning => tone(TextStyle::Dim, "warning:"),
         };
         let text = if problem.repeats_cause {
             format!("{} (same cause)", problem.summary)
@@ -95,7 +97,7 @@ fn problem_lines(problems: &[Problem], folds: bool, width: Width) -> String {
         if !folded.is_empty() {
             let more =
                 fold::more_like(&problem.summary, folded.iter().map(|(other, _)| other.summary.as_str()));
-            lines.push_str(&width.paragraph("    ", &tone(Tone::Dim, &more)));
+            lines.push_str(&width.paragraph("    ", &tone(TextStyle::Dim, &more)));
         }
         // Neighbours share their advice, but the first step has to be on top.
         if at == 0 || shown.get(at + 1).is_none_or(|((_, next), _)| next != advice) {
@@ -112,11 +114,12 @@ pub(super) fn likeness(problem: &Problem) -> impl PartialEq {
     (&problem.key, &problem.members, fold::wording(&problem.summary), cause)
 }
 
-fn advice_lines(problem: &Problem, width: Width) -> String {
+fn advice_lines(problem: &Problem, width: TerminalWidth) -> String {
     let line = |label: String, text: &str| width.paragraph(&format!("    {label} "), &clean(text));
     let remedy = Some(problem.full_remedy()).filter(|remedy| !remedy.is_empty());
-    let next = remedy.map(|remedy| line(tone(Tone::Bold, "next:"), &remedy));
-    let remarks = problem.full_remarks().into_iter().map(|remark| line(tone(Tone::Dim, "note:"), &remark));
+    let next = remedy.map(|remedy| line(tone(TextStyle::Bold, "next:"), &remedy));
+    let remarks =
+        problem.full_remarks().into_iter().map(|remark| line(tone(TextStyle::Dim, "note:"), &remark));
     next.into_iter().chain(remarks).collect()
 }
 
@@ -128,10 +131,10 @@ fn covers(earlier: &Problem, later: &Problem) -> bool {
 
 /// Renders the first line of the status. If the line would wrap, the epoch, the term and the leader are dropped in that
 /// order until it fits. This lets the problems start on the second line.
-fn headline(status: &Status, width: Width) -> String {
+fn headline(status: &Status, width: TerminalWidth) -> String {
     let named = |word: &str, name: Option<&str>| match name {
-        Some(name) => format!("{} {}", tone(Tone::Dim, word), clean(name)),
-        None => format!("{} {}", tone(Tone::Dim, word), tone(Tone::Bad, "none")),
+        Some(name) => format!("{} {}", tone(TextStyle::Dim, word), clean(name)),
+        None => format!("{} {}", tone(TextStyle::Dim, word), tone(TextStyle::Bad, "none")),
     };
     let details = [
         named("leader", status.leader.as_deref()),
@@ -139,18 +142,18 @@ fn headline(status: &Status, width: Width) -> String {
         named("epoch", Some(&status.epoch.to_string())),
     ];
     let mut parts = vec![
-        format!("{}  {}", tone(Tone::Bold, &status.cluster), state(&status.state)),
+        format!("{}  {}", tone(TextStyle::Bold, &status.cluster), state(&status.state)),
         named("owner", status.owner.as_deref()),
     ];
     parts.extend_from_slice(&details);
     if !status.clients.is_empty() {
         let verdict = Verdict::of(status);
         let clients = match verdict {
-            Verdict::Served => tone(Tone::Good, verdict.into_str()),
-            Verdict::Unknown => tone(Tone::Warn, verdict.into_str()),
-            _ => tone(Tone::Bad, verdict.into_str()),
+            Verdict::Served => tone(TextStyle::Good, verdict.into_str()),
+            Verdict::Unknown => tone(TextStyle::Warn, verdict.into_str()),
+            _ => tone(TextStyle::Bad, verdict.into_str()),
         };
-        parts.insert(1, format!("{} {clients}", tone(Tone::Dim, "clients")));
+        parts.insert(1, format!("{} {clients}", tone(TextStyle::Dim, "clients")));
     }
     if is_zonal(status) {
         parts.push(named("routing", Some(&status.routing)));
@@ -172,29 +175,29 @@ fn headline(status: &Status, width: Width) -> String {
 /// Returns the cluster's `state`, coloured by severity.
 pub(super) fn state(state: &str) -> String {
     let colour = match ClusterState::of(state) {
-        ClusterState::Steady => Tone::Good,
-        ClusterState::NoQuorum => Tone::Bad,
-        ClusterState::Moving | ClusterState::Paused | ClusterState::Degraded => Tone::Warn,
+        ClusterState::Steady => TextStyle::Good,
+        ClusterState::NoQuorum => TextStyle::Bad,
+        ClusterState::Moving | ClusterState::Paused | ClusterState::Degraded => TextStyle::Warn,
     };
     tone(colour, state)
 }
 
-fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
+fn member_table(status: &Status, problems: &[Problem], width: TerminalWidth) -> String {
     let mut columns = vec![
-        Column::left("MEMBER"),
-        Column::left("ZONE"),
-        Column::left("ROLE"),
-        Column::left("HEALTH"),
-        Column::left("REACHED"),
-        Column::left("VIP"),
-        Column::right("LAG"),
-        Column::right("PRIO"),
-        Column::left("ENI"),
-        Column::left("VERSION"),
+        TableColumn::left("MEMBER"),
+        TableColumn::left("ZONE"),
+        TableColumn::left("ROLE"),
+        TableColumn::left("HEALTH"),
+        TableColumn::left("REACHED"),
+        TableColumn::left("VIP"),
+        TableColumn::right("LAG"),
+        TableColumn::right("PRIO"),
+        TableColumn::left("ENI"),
+        TableColumn::left("VERSION"),
     ];
     let mut rows = Vec::from_iter(status.members.iter().map(|m| member_row(status, m)));
     if status.members.iter().any(|m| m.haproxy_checksum().is_some()) {
-        columns.push(Column::left("HAPROXY.CFG"));
+        columns.push(TableColumn::left("HAPROXY.CFG"));
         for (row, member) in rows.iter_mut().zip(&status.members) {
             row.push(dash(member.haproxy_checksum().unwrap_or_default()));
         }
@@ -203,7 +206,7 @@ fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
     for member in &status.members {
         for note in notes(member, problems) {
             table.push_str(
-                &width.paragraph(&format!("  {}: ", clean(&member.name)), &tone(Tone::Warn, &note)),
+                &width.paragraph(&format!("  {}: ", clean(&member.name)), &tone(TextStyle::Warn, &note)),
             );
         }
     }
@@ -218,32 +221,32 @@ fn policy(status: &Status) -> String {
         return String::new();
     };
     let said = format!("failback {failback}, min_hold_s {min_hold_s}, on_quorum_loss {}", m.on_quorum_loss);
-    format!("\n{}  {}\n", tone(Tone::Dim, "policy"), clean(&said))
+    format!("\n{}  {}\n", tone(TextStyle::Dim, "policy"), clean(&said))
 }
 
 fn member_row(status: &Status, m: &Member) -> Vec<String> {
     let owner = status.owner.as_ref() == Some(&m.name);
     let health = match m.health() {
-        _ if m.silent_ms.is_some() => tone(Tone::Bad, "silent"),
-        HealthState::Healthy => tone(Tone::Good, &m.health),
-        HealthState::Unhealthy => tone(Tone::Bad, &m.health),
-        HealthState::Unknown => tone(Tone::Dim, &m.health),
+        _ if m.silent_ms.is_some() => tone(TextStyle::Bad, "silent"),
+        HealthState::Healthy => tone(TextStyle::Good, &m.health),
+        HealthState::Unhealthy => tone(TextStyle::Bad, &m.health),
+        HealthState::Unknown => tone(TextStyle::Dim, &m.health),
     };
-    let reached = if m.reachable { "yes".into() } else { tone(Tone::Bad, "no") };
+    let reached = if m.reachable { "yes".into() } else { tone(TextStyle::Bad, "no") };
     let vip = match (m.vip_local, owner) {
         _ if m.silent_ms.is_some() => "?".into(),
-        (true, _) if is_zonal(status) => tone(Tone::Good, "yes"),
+        (true, _) if is_zonal(status) => tone(TextStyle::Good, "yes"),
         (false, _) if is_zonal(status) => "-".into(),
-        (true, true) => tone(Tone::Good, "yes"),
+        (true, true) => tone(TextStyle::Good, "yes"),
         // Highlight a non-owner that has the address, and an owner that lacks it. Both states should be temporary.
-        (true, false) => tone(Tone::Warn, "yes"),
-        (false, true) => tone(Tone::Bad, "no"),
+        (true, false) => tone(TextStyle::Warn, "yes"),
+        (false, true) => tone(TextStyle::Bad, "no"),
         (false, false) => "-".into(),
     };
     vec![
-        if owner { tone(Tone::Bold, &m.name) } else { dash(&m.name) },
+        if owner { tone(TextStyle::Bold, &m.name) } else { dash(&m.name) },
         dash(&m.zone),
-        if m.role() == MemberRole::Leader { tone(Tone::Bold, &m.role) } else { dash(&m.role) },
+        if m.role() == MemberRole::Leader { tone(TextStyle::Bold, &m.role) } else { dash(&m.role) },
         health,
         reached,
         vip,
@@ -286,20 +289,27 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     if m.quarantined && m.reachable {
         notes.push("has just started: cannot become the owner yet".to_owned());
     }
-    let is_named = |kinds: &[problem::Kind]| {
+    let is_named = |kinds: &[problem::ProblemKind]| {
         problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
     };
     if let Some(ms) = m.silent_ms
-        && !is_named(&[problem::Kind::Silent])
+        && !is_named(&[problem::ProblemKind::Silent])
     {
         notes.push(format!("silent for {} s", ms / 1000));
     }
-    let has_reason =
-        is_named(&[problem::Kind::Unhealthy, problem::Kind::HealthUnknown, problem::Kind::Silent]);
+    let has_reason = is_named(&[
+        problem::ProblemKind::Unhealthy,
+        problem::ProblemKind::HealthUnknown,
+        problem::ProblemKind::Silent,
+    ]);
     if !m.health_reason.is_empty() && !has_reason && m.silent_ms.is_none() {
         notes.push(m.health_reason.clone());
     }
-    if !m.not_eligible.is_empty() && !m.witness && !m.drained && !is_named(&[problem::Kind::NotEligible]) {
+    if !m.not_eligible.is_empty()
+        && !m.witness
+        && !m.drained
+        && !is_named(&[problem::ProblemKind::NotEligible])
+    {
         notes.push(format!("is not allowed to become the owner: {}", m.not_eligible));
     }
     notes
@@ -318,7 +328,7 @@ pub(crate) fn route_table(status: &Status) -> String {
 
 /// Renders a table in which equal routes share a row. Routes that are out of sync come first, because the table may be
 /// cut off.
-fn folded_route_table(status: &Status, width: Width) -> String {
+fn folded_route_table(status: &Status, width: TerminalWidth) -> String {
     let mut groups =
         fold::groups(routes(status), |(vip, route)| (vip.allocation.is_some(), route_cells(status, route)));
     groups.sort_by_key(|group| group.iter().all(|(_, route)| route.in_sync));
@@ -333,11 +343,11 @@ fn folded_route_table(status: &Status, width: Width) -> String {
         row
     };
     let mut columns = route_columns(status);
-    columns.push(Column::right("ROUTES"));
+    columns.push(TableColumn::right("ROUTES"));
     let table = render::table(&columns, groups.iter().take(ROUTE_ROWS_MAX).map(row));
     let more = if left_out > 0 { format!(", and {left_out} more are not shown") } else { String::new() };
     let note = format!("equal routes share a row{more}; vipctl routes lists all {}", routes(status).count());
-    table + &width.paragraph("  ", &tone(Tone::Dim, &note))
+    table + &width.paragraph("  ", &tone(TextStyle::Dim, &note))
 }
 
 /// Formats the distinct `names` as in `rtb-0a and 16 more`.
@@ -349,9 +359,9 @@ fn first_and_count<'a>(mut names: impl Iterator<Item = &'a String>) -> String {
     }
 }
 
-fn route_columns(status: &Status) -> Vec<Column> {
+fn route_columns(status: &Status) -> Vec<TableColumn> {
     let heads = ["VIP", "ROUTE TABLE", "TARGET", "MEMBER", "STATE", "IN SYNC"];
-    heads.into_iter().chain(is_zonal(status).then_some("ZONE")).map(Column::left).collect()
+    heads.into_iter().chain(is_zonal(status).then_some("ZONE")).map(TableColumn::left).collect()
 }
 
 /// Returns the cells of a route's row, from `TARGET` on.
@@ -360,12 +370,12 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
     let member = status.members.iter().find(|m| m.eni == target && !target.is_empty());
     let member = member.map_or("-".into(), |m| clean(&m.name));
     let route_state = match route.state() {
-        RouteState::Active => Tone::Good,
-        RouteState::Unknown => Tone::Dim,
-        RouteState::Blackhole | RouteState::Missing => Tone::Bad,
+        RouteState::Active => TextStyle::Good,
+        RouteState::Unknown => TextStyle::Dim,
+        RouteState::Blackhole | RouteState::Missing => TextStyle::Bad,
     };
     let private_ip = route.private_ip.as_ref().map_or_default(|ip| format!(" {}", clean(ip)));
-    let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
+    let zone_tone = if route.crosses_zones.is_some() { TextStyle::Warn } else { TextStyle::Good };
     let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
     let cells = [
         dash(target) + &private_ip,
@@ -376,7 +386,7 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
             _ => member,
         },
         tone(route_state, &route.state),
-        if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
+        if route.in_sync { tone(TextStyle::Good, "yes") } else { tone(TextStyle::Bad, "no") },
     ];
     cells.into_iter().chain(is_zonal(status).then_some(zone)).collect()
 }
@@ -391,13 +401,13 @@ pub(crate) fn route_errors(status: &Status, problems: &[Problem]) -> String {
         .filter(|route| !route.error.is_empty() && !is_named(route))
         // Name a table once, even if the routes of several VIPs fail there.
         .filter(|&route| seen.insert((&route.route_table, &route.error)));
-    let error = |route: &Route, tables: &Names| {
-        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of(&route.explain_error()))
+    let error = |route: &Route, tables: &NameList| {
+        Some(Problem::new(problem::ProblemKind::Other, tables.to_string()).because_of(&route.explain_error()))
     };
     let mut lines = String::new();
     for error in per_resource(failing, |route| &route.route_table, error) {
         if !problems.iter().any(|problem| problem.shares_cause_with(&error)) {
-            lines.push_str(&Width::of_stdout().paragraph("  ", &tone(Tone::Bad, &error.line())));
+            lines.push_str(&TerminalWidth::of_stdout().paragraph("  ", &tone(TextStyle::Bad, &error.line())));
         }
     }
     lines
@@ -405,7 +415,7 @@ pub(crate) fn route_errors(status: &Status, problems: &[Problem]) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use vipd_api::problem::Kind;
+    use vipd_api::problem::ProblemKind;
 
     use super::*;
 
@@ -419,15 +429,15 @@ pub(crate) mod tests {
         let unhealthy = |kind, summary: &str, members: &[&str]| {
             Problem::new(kind, summary).because("refused").with_remedy("start it").of_members(members)
         };
-        let disk = |summary: &str| Problem::new(Kind::Disk, summary).with_remedy("df");
+        let disk = |summary: &str| Problem::new(ProblemKind::Disk, summary).with_remedy("df");
         let mut status = Status::default();
         for problem in [
-            unhealthy(Kind::NotServed, "nobody serves", &["a"]),
-            unhealthy(Kind::Unhealthy, "a is unhealthy", &["a"]),
-            unhealthy(Kind::Unhealthy, "b is unhealthy", &["b"]),
+            unhealthy(ProblemKind::NotServed, "nobody serves", &["a"]),
+            unhealthy(ProblemKind::Unhealthy, "a is unhealthy", &["a"]),
+            unhealthy(ProblemKind::Unhealthy, "b is unhealthy", &["b"]),
             disk("a is full"),
             disk("b is full"),
-            Problem::new(Kind::SmallGroup, "two voters"),
+            Problem::new(ProblemKind::SmallGroup, "two voters"),
         ] {
             status.add_problem(problem);
         }
@@ -468,7 +478,7 @@ pub(crate) mod tests {
             ..Status::default()
         };
         vipd_api::routes::out_of_sync(&status).into_iter().for_each(|problem| status.add_problem(problem));
-        status.add_problem(Problem::new(Kind::Silent, "m7 is silent"));
+        status.add_problem(Problem::new(ProblemKind::Silent, "m7 is silent"));
         status
     }
 
@@ -492,7 +502,7 @@ pub(crate) mod tests {
     #[test]
     fn a_single_wrong_route_has_the_first_row() {
         let status = cluster(20, 17, |vip, table| table + usize::from((vip, table) == (19, 16)));
-        let table = folded_route_table(&status, Width::of_stdout());
+        let table = folded_route_table(&status, TerminalWidth::of_stdout());
         let rows: Vec<String> = table.lines().skip(1).map(clean).collect();
         assert!(
             rows[0].starts_with("192.168.77.29/32  ") && rows[0].contains("m1, assigned to m0"),
@@ -507,7 +517,7 @@ pub(crate) mod tests {
         assert!(!text(&status).contains("HAPROXY.CFG"));
         status.members[1].haproxy_cfg =
             Some(vipd_api::proto::HaproxyCfg { checksum: "5e1f09ab".into(), ..Default::default() });
-        let table = member_table(&status, &[], Width::of_stdout());
+        let table = member_table(&status, &[], TerminalWidth::of_stdout());
         let last =
             table.lines().take(3).map(|line| clean(line).split_whitespace().last().unwrap().to_owned());
         assert_eq!(Vec::from_iter(last), ["HAPROXY.CFG", "-", "5e1f09ab"], "{table}");

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, tone};
 use vipd_api::proto::{DeclaredPart, Member, Status};
-use vipctl_common::render::{self, Column, Tone, Width, clean, tone};
-use vipd_model::{Lack, PartState};
+use vipd_model::{PartFault, ServicePartState};
 
 use crate::fold;
 
@@ -17,7 +17,7 @@ const NAME_MAX: usize = 41;
 
 /// What one member says of one backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Cell {
+enum BackendStatusCell {
     /// The member does not require the backend.
     Undeclared,
     Unknown,
@@ -27,37 +27,39 @@ enum Cell {
         up: u64,
         total: Option<u64>,
     },
-    Lacking(Lack),
+    Lacking(PartFault),
 }
 
 /// How urgently an operator has to see a cell.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Concern {
+enum BackendSeverity {
     None,
     SomeServersDown,
     Lost,
 }
 
-struct Row {
+struct BackendStatusRow {
     label: String,
-    cells: Vec<Cell>,
+    cells: Vec<BackendStatusCell>,
 }
 
 /// Returns the table after an empty line, or nothing if no member has anything to show.
-pub(super) fn table(status: &Status, width: Width) -> String {
+pub(super) fn table(status: &Status, width: TerminalWidth) -> String {
     let members: Vec<&Member> = status.members.iter().filter(|member| !member.witness).collect();
     let names: BTreeSet<&str> = members.iter().flat_map(|m| backends(m)).map(|part| &*part.name).collect();
     let mut lines: Vec<(String, Vec<String>)> = Vec::new();
     if members.iter().any(|member| member.connections.is_some()) {
         lines.push(("connections".to_owned(), members.iter().map(|member| connections(member)).collect()));
     }
-    let rows = names.iter().map(|name| Row::of(name, &members)).collect();
+    let rows = names.iter().map(|name| BackendStatusRow::of(name, &members)).collect();
     let (rows, note) = if names.len() > BACKEND_ROWS_MAX { folded(rows) } else { (rows, None) };
-    lines.extend(rows.into_iter().map(|row| (row.label, row.cells.into_iter().map(Cell::text).collect())));
+    lines.extend(
+        rows.into_iter().map(|row| (row.label, row.cells.into_iter().map(BackendStatusCell::text).collect())),
+    );
     if lines.is_empty() {
         return String::new();
     }
-    let note = note.map_or_default(|note| width.paragraph("  ", &tone(Tone::Dim, &note)));
+    let note = note.map_or_default(|note| width.paragraph("  ", &tone(TextStyle::Dim, &note)));
     fitted(&members, &lines, width) + &note
 }
 
@@ -68,18 +70,18 @@ fn backends(member: &Member) -> impl Iterator<Item = &DeclaredPart> {
 fn connections(member: &Member) -> String {
     match member.connections {
         Some(count) if member.silent_ms.is_none() => count.to_string(),
-        Some(_) | None => Cell::Unknown.text(),
+        Some(_) | None => BackendStatusCell::Unknown.text(),
     }
 }
 
 /// Divides the members among as few tables as the terminal's width allows.
-fn fitted(members: &[&Member], lines: &[(String, Vec<String>)], width: Width) -> String {
+fn fitted(members: &[&Member], lines: &[(String, Vec<String>)], width: TerminalWidth) -> String {
     let mut tables = String::new();
     for per_table in (1..=members.len()).rev() {
         tables.clear();
         for (place, part) in members.chunks(per_table).enumerate() {
-            let mut columns = vec![Column::left("SERVICE")];
-            columns.extend(part.iter().map(|member| Column::of_member(&member.name)));
+            let mut columns = vec![TableColumn::left("SERVICE")];
+            columns.extend(part.iter().map(|member| TableColumn::of_member(&member.name)));
             let rows = lines.iter().map(|(label, cells)| {
                 let cells = cells.iter().skip(place * per_table).take(per_table);
                 std::iter::once(label).chain(cells).cloned().collect()
@@ -96,28 +98,32 @@ fn fitted(members: &[&Member], lines: &[(String, Vec<String>)], width: Width) ->
 
 /// Puts the backends that lack servers first, and lets equal ones share a row. One more row adds up all others. Also returns the
 /// note that explains this.
-fn folded(rows: Vec<Row>) -> (Vec<Row>, Option<String>) {
+fn folded(rows: Vec<BackendStatusRow>) -> (Vec<BackendStatusRow>, Option<String>) {
     let all = rows.len();
-    let (complete, troubled): (Vec<Row>, Vec<Row>) =
-        rows.into_iter().partition(|row| row.concern() == Concern::None);
+    let (complete, troubled): (Vec<BackendStatusRow>, Vec<BackendStatusRow>) =
+        rows.into_iter().partition(|row| row.concern() == BackendSeverity::None);
     let mut groups = fold::groups(troubled, |row| row.cells.clone());
-    groups.sort_by_key(|group| Reverse(group.first().map(Row::concern)));
+    groups.sort_by_key(|group| Reverse(group.first().map(BackendStatusRow::concern)));
     let room = BACKEND_ROWS_MAX - usize::from(!complete.is_empty());
     let left_out: usize = groups.iter().skip(room).map(Vec::len).sum();
-    let mut shown: Vec<Row> = groups.into_iter().take(room).filter_map(Row::for_equal).collect();
-    shown.extend(Row::sum(complete, if shown.is_empty() { "backends" } else { "other backends" }));
+    let mut shown: Vec<BackendStatusRow> =
+        groups.into_iter().take(room).filter_map(BackendStatusRow::for_equal).collect();
+    shown.extend(BackendStatusRow::sum(
+        complete,
+        if shown.is_empty() { "backends" } else { "other backends" },
+    ));
     let more = if left_out > 0 { format!("{left_out} more backends lack servers; ") } else { String::new() };
     (shown, Some(format!("{more}vipctl status -o json lists all {all} backends")))
 }
 
-impl Row {
+impl BackendStatusRow {
     fn of(name: &str, members: &[&Member]) -> Self {
-        let cells = members.iter().map(|member| Cell::of(member, name)).collect();
+        let cells = members.iter().map(|member| BackendStatusCell::of(member, name)).collect();
         Self { label: format!("backend {}", shortened(name)), cells }
     }
 
-    fn concern(&self) -> Concern {
-        self.cells.iter().map(|cell| cell.concern()).max().unwrap_or(Concern::None)
+    fn concern(&self) -> BackendSeverity {
+        self.cells.iter().map(|cell| cell.concern()).max().unwrap_or(BackendSeverity::None)
     }
 
     fn for_equal(rows: Vec<Self>) -> Option<Self> {
@@ -149,7 +155,7 @@ fn shortened(name: &str) -> String {
     format!("{start}...{}", String::from_iter(name.iter().skip(name.len() - kept)))
 }
 
-impl Cell {
+impl BackendStatusCell {
     fn of(member: &Member, name: &str) -> Self {
         // A silent member's report is outdated, and a member whose HAProxy is dead repeats the last states that it has read.
         let is_blind = member.haproxy_blamed && member.proxies_down.is_none();
@@ -159,19 +165,21 @@ impl Cell {
         let Some(part) = backends(member).find(|part| part.name == name) else { return Self::Undeclared };
         let total = part.servers.map(u64::from);
         match (part.state(), part.servers_up) {
-            (PartState::Lacking(Lack::Down), Some(0)) if total > Some(0) => Self::Servers { up: 0, total },
-            (PartState::Lacking(lack), _) => Self::Lacking(lack),
-            (PartState::Unknown, _) => Self::Unknown,
+            (ServicePartState::Lacking(PartFault::Down), Some(0)) if total > Some(0) => {
+                Self::Servers { up: 0, total }
+            }
+            (ServicePartState::Lacking(lack), _) => Self::Lacking(lack),
+            (ServicePartState::Unknown, _) => Self::Unknown,
             (_, Some(up)) => Self::Servers { up: up.into(), total },
             (_, None) => Self::Up,
         }
     }
 
-    fn concern(self) -> Concern {
+    fn concern(self) -> BackendSeverity {
         match self {
-            Self::Lacking(_) | Self::Servers { up: 0, total: Some(1..) } => Concern::Lost,
-            Self::Servers { up, total: Some(total) } if up < total => Concern::SomeServersDown,
-            Self::Undeclared | Self::Unknown | Self::Up | Self::Servers { .. } => Concern::None,
+            Self::Lacking(_) | Self::Servers { up: 0, total: Some(1..) } => BackendSeverity::Lost,
+            Self::Servers { up, total: Some(total) } if up < total => BackendSeverity::SomeServersDown,
+            Self::Undeclared | Self::Unknown | Self::Up | Self::Servers { .. } => BackendSeverity::None,
         }
     }
 
@@ -197,9 +205,9 @@ impl Cell {
             Self::Lacking(lack) => lack.into_str().to_owned(),
         };
         match self.concern() {
-            Concern::None => text,
-            Concern::SomeServersDown => tone(Tone::Warn, &text),
-            Concern::Lost => tone(Tone::Bad, &text),
+            BackendSeverity::None => text,
+            BackendSeverity::SomeServersDown => tone(TextStyle::Warn, &text),
+            BackendSeverity::Lost => tone(TextStyle::Bad, &text),
         }
     }
 }
@@ -227,7 +235,7 @@ mod tests {
     }
 
     fn lines(members: Vec<Member>, columns: usize) -> Vec<String> {
-        let table = table(&Status { members, ..Status::default() }, Width::of_columns(columns));
+        let table = table(&Status { members, ..Status::default() }, TerminalWidth::of_columns(columns));
         table.lines().skip(1).map(clean).collect()
     }
 
@@ -280,7 +288,8 @@ mod tests {
         let name = format!("start\x1b[2J\n{}-end", "\u{e4}".repeat(5000));
         let members = (0..5).map(|n| member(&format!("haproxy-eu-west-{n}"), vec![backend(&name, n, 9)]));
         let members: Vec<Member> = members.collect();
-        let raw = table(&Status { members: members.clone(), ..Status::default() }, Width::of_columns(90));
+        let raw =
+            table(&Status { members: members.clone(), ..Status::default() }, TerminalWidth::of_columns(90));
         assert!(!raw.contains('\x1b'), "{raw}");
         let lines = lines(members, 90);
         assert!(lines.iter().all(|line| line.chars().count() <= 90), "{lines:#?}");

@@ -4,26 +4,26 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
-use vipd_api::problem::Severity;
+use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{LINE_MAX, TerminalWidth, TextStyle, clean, dash, tone};
+use vipctl_common::{json, reader};
+use vipd_api::problem::ProblemSeverity;
 use vipd_api::proto::Status;
 use vipd_api::words::HealthState;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{LINE_MAX, Tone, Width, clean, dash, tone};
-use vipctl_common::{json, reader};
-use vipctl_admin_client::{Client, Session};
 use vipd_model::cut;
 
 use super::page;
 use crate::fold;
-use crate::view::{self, View};
+use crate::view::{self, FetchedStatus};
 
 // The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
 // member.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The kind of output.
-enum Screen {
+enum WatchOutputMode {
     Terminal,
     /// One line for each change.
     Lines,
@@ -33,27 +33,27 @@ enum Screen {
 
 /// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
 /// unreachable, shows the error and retries.
-pub(super) async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+pub(super) async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     reader::while_read(watch(client, output)).await
 }
 
-async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
+async fn watch(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let screen = match output {
-        Output::Json => Screen::JsonLines,
-        Output::Table if console::on_a_terminal() => Screen::Terminal,
-        Output::Table => Screen::Lines,
+        OutputFormat::Json => WatchOutputMode::JsonLines,
+        OutputFormat::Table if console::on_a_terminal() => WatchOutputMode::Terminal,
+        OutputFormat::Table => WatchOutputMode::Lines,
     };
     let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);
     let mut session = None;
-    let mut shown = Shown::default();
+    let mut shown = LastPrintedStatus::default();
     loop {
         let look = async {
             ticks.tick().await;
             if let Some(session) = &mut session {
-                Session::watch(session);
+                AdminSession::watch(session);
             }
             view::look(client, &mut session).await
         };
@@ -61,8 +61,8 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
             look = look => look,
             interrupted = &mut interrupted => return match interrupted {
                 Ok(()) => Ok(ExitCode::SUCCESS),
-                Err(error) => Err(Error::new(
-                    Kind::Failed,
+                Err(error) => Err(CliError::new(
+                    CliErrorKind::Failed,
                     format!("cannot wait for ^C: {error}"),
                     "use vipctl status without --watch",
                 )),
@@ -73,16 +73,20 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
 }
 
 #[derive(Default)]
-struct Shown {
+struct LastPrintedStatus {
     last: Option<Status>,
     /// The last output, stripped of volatile values such as timers. New output is printed only if this key changes.
     key: String,
 }
 
-impl Shown {
-    fn show(&mut self, screen: &Screen, look: Result<View, Error>) -> Result<(), Error> {
+impl LastPrintedStatus {
+    fn show(
+        &mut self,
+        screen: &WatchOutputMode,
+        look: Result<FetchedStatus, CliError>,
+    ) -> Result<(), CliError> {
         match screen {
-            Screen::Terminal => {
+            WatchOutputMode::Terminal => {
                 let page = self.page(look);
                 if self.key.is_empty() {
                     // Clear the screen before the first page. The shell's earlier output stays in the scrollback.
@@ -91,14 +95,14 @@ impl Shown {
                 }
                 console::redraw(&page)
             }
-            Screen::Lines => {
-                let lines = |view: View| (line(&lasting(&view.status)), short_line(&view.status));
-                let twice = |error: &Error| (error_line(error), error_line(error));
+            WatchOutputMode::Lines => {
+                let lines = |view: FetchedStatus| (line(&lasting(&view.status)), short_line(&view.status));
+                let twice = |error: &CliError| (error_line(error), error_line(error));
                 let (key, line) = look.map_or_else(|error| twice(&error), lines);
                 self.print_if_new(key, &line)
             }
-            Screen::JsonLines => match look {
-                Ok(View { status, .. }) => {
+            WatchOutputMode::JsonLines => match look {
+                Ok(FetchedStatus { status, .. }) => {
                     self.print_if_new(json::line(&lasting(&status))?, &json::line(&status)?)
                 }
                 Err(error) => self.print_if_new(error.as_json(), &error.as_json()),
@@ -107,9 +111,9 @@ impl Shown {
     }
 
     /// Renders the status in `look`. If `look` is an error, renders the error followed by the last known status.
-    fn page(&mut self, look: Result<View, Error>) -> String {
+    fn page(&mut self, look: Result<FetchedStatus, CliError>) -> String {
         match look {
-            Ok(View { status, .. }) => {
+            Ok(FetchedStatus { status, .. }) => {
                 let page = page::text(&status);
                 self.last = Some(status);
                 page
@@ -117,12 +121,12 @@ impl Shown {
             Err(error) => {
                 let known =
                     self.last.as_ref().map(|status| format!("\nlast known:\n\n{}", page::text(status)));
-                format!("{}{}", error.in_words(Width::of_stdout()), known.unwrap_or_default())
+                format!("{}{}", error.in_words(TerminalWidth::of_stdout()), known.unwrap_or_default())
             }
         }
     }
 
-    fn print_if_new(&mut self, key: String, text: &str) -> Result<(), Error> {
+    fn print_if_new(&mut self, key: String, text: &str) -> Result<(), CliError> {
         if key == self.key {
             return Ok(());
         }
@@ -131,8 +135,8 @@ impl Shown {
     }
 }
 
-fn error_line(error: &Error) -> String {
-    format!("{} {}; next: {}\n", tone(Tone::Bad, "error:"), clean(&error.cause), clean(&error.next))
+fn error_line(error: &CliError) -> String {
+    format!("{} {}; next: {}\n", tone(TextStyle::Bad, "error:"), clean(&error.cause), clean(&error.next))
 }
 
 /// Returns a copy of `status` without its volatile values, such as timers and round-trip times.
@@ -184,7 +188,7 @@ fn short_line(status: &Status) -> String {
         return whole;
     }
     let mut problems = status.problem_details.clone();
-    problems.retain(|problem| problem.severity() != Severity::Warning);
+    problems.retain(|problem| problem.severity() != ProblemSeverity::Warning);
     let mut line = summary(status);
     for (problem, folded) in fold::alike(&problems, 1, page::likeness) {
         line.push_str(&format!("; {}", clean(&problem.statement())));
@@ -237,7 +241,7 @@ mod tests {
             clients: "served".to_owned(),
             problems: vec![format!("az-b is silent for {tick} s")],
             problem_details: vec![Problem::new(
-                problem::Kind::Silent,
+                problem::ProblemKind::Silent,
                 format!("az-b is silent for {tick} s"),
             )],
             outage_suspected: false,
@@ -382,11 +386,11 @@ mod tests {
             status.add_problem(Problem::new(kind, summary).of_members([member]).because(reason));
             line(&lasting(&status))
         };
-        let first = key(problem::Kind::Silent, "for 9 s", "az-a", "");
-        assert_eq!(first, key(problem::Kind::Silent, "for 2 minutes", "az-a", ""));
-        assert_ne!(first, key(problem::Kind::Disk, "for 9 s", "az-a", ""));
-        assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-b", ""));
-        assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-a", "refused"));
+        let first = key(problem::ProblemKind::Silent, "for 9 s", "az-a", "");
+        assert_eq!(first, key(problem::ProblemKind::Silent, "for 2 minutes", "az-a", ""));
+        assert_ne!(first, key(problem::ProblemKind::Disk, "for 9 s", "az-a", ""));
+        assert_ne!(first, key(problem::ProblemKind::Silent, "for 9 s", "az-b", ""));
+        assert_ne!(first, key(problem::ProblemKind::Silent, "for 9 s", "az-a", "refused"));
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! What the hosts would report after a step that succeeds. `--dry-run` uses this in place of a new look.
 
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use super::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
 use super::step::Step;
-use crate::init::added::Aws;
+use crate::init::added::AwsProvisioningState;
 
 pub(super) fn take(step: Step, wanted: &mut Wanted, seen: &mut Seen) {
     match &step {
@@ -20,8 +20,14 @@ pub(super) fn take(step: Step, wanted: &mut Wanted, seen: &mut Seen) {
             };
             seen.hosts.insert(name.clone(), Sight::Files(Files { differ: true, lack_key: true, ..files }));
         }
-        Step::Prepare => seen.aws = if wanted.has_former_needs { Aws::Unpruned } else { Aws::Exact },
-        Step::Prune => seen.aws = Aws::Exact,
+        Step::Prepare => {
+            seen.aws = if wanted.has_former_needs {
+                AwsProvisioningState::Unpruned
+            } else {
+                AwsProvisioningState::Exact
+            }
+        }
+        Step::Prune => seen.aws = AwsProvisioningState::Exact,
         Step::Install(host) | Step::InstallList(host) => install(host, wanted, seen),
         Step::AwaitVote(host) => {
             let members = wanted.hosts.iter().map(|host| in_service(host, wanted)).collect();
@@ -33,7 +39,7 @@ pub(super) fn take(step: Step, wanted: &mut Wanted, seen: &mut Seen) {
     seen.done.push(step);
 }
 
-fn install(host: &Host, wanted: &Wanted, seen: &mut Seen) {
+fn install(host: &BlueprintHost, wanted: &Wanted, seen: &mut Seen) {
     let files = seen.files(host).cloned().unwrap_or_default();
     let is_held = seen.members().iter().any(|member| member.reachable && wanted.revokes(member));
     let keep_configuration = files.keep_configuration;
@@ -77,7 +83,7 @@ fn order(step: &Step, wanted: &Wanted, view: &mut View) {
 }
 
 /// The member has no certificate, so that it is neither outdated nor revoked.
-fn in_service(host: &Host, wanted: &Wanted) -> Member {
+fn in_service(host: &BlueprintHost, wanted: &Wanted) -> Member {
     Member {
         name: host.name.clone(),
         peer: format!("{}:{}", host.address, wanted.peer_port),

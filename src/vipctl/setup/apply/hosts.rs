@@ -12,16 +12,16 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::remote::{NoLogin, Remote, Reply};
 use vipctl_admin_client::DEFAULT_ENDPOINT;
-use vipd_config::bundle::Host;
-use vipd_model::{Name, Release};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::remote::{SshCommandResult, SshError, SshHost};
+use vipd_config::bundle::BlueprintHost;
+use vipd_model::{Name, ReleaseVersion};
 
 use super::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
 use super::step::{Action, Call, Step};
-use crate::init::departures::Departure;
-use crate::init::directory::{AWS_SCRIPT, Directory};
+use crate::init::departures::HostDeparture;
+use crate::init::directory::{AWS_SCRIPT, ClusterDirectory};
 use crate::install::{CONFIGURATION, RECORD};
 
 /// How long a login may take, including ssh's questions to the user. ssh itself waits forever for a host that hangs.
@@ -34,9 +34,9 @@ const FORMER_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const WITH_MAJORITY: [Option<i32>; 2] = [Some(0), Some(6)];
 
 pub(super) struct Hosts {
-    logins: BTreeMap<Ipv4Addr, Result<Remote, NoLogin>>,
+    logins: BTreeMap<Ipv4Addr, Result<SshHost, SshError>>,
     /// The hosts that have left lately, and may still run vipd.
-    formers: Vec<Departure>,
+    formers: Vec<HostDeparture>,
     /// The endpoint of each vipd whose `admin.socket` is not the default.
     endpoints: BTreeMap<Ipv4Addr, String>,
 }
@@ -83,14 +83,14 @@ enum Daemon {
     Sees(View),
 }
 
-async fn log_in(address: Ipv4Addr, limit: Duration) -> Result<Remote, NoLogin> {
-    let login = tokio::time::timeout(limit, Remote::log_in(address)).await;
-    login.unwrap_or_else(|_| Err(NoLogin::Down("it has timed out".to_owned())))
+async fn log_in(address: Ipv4Addr, limit: Duration) -> Result<SshHost, SshError> {
+    let login = tokio::time::timeout(limit, SshHost::log_in(address)).await;
+    login.unwrap_or_else(|_| Err(SshError::Down("it has timed out".to_owned())))
 }
 
 impl Hosts {
     /// Logs in at one host after the other, because ssh may ask the user about a host's key.
-    pub(super) async fn log_in(directory: &Directory, wanted: &Wanted) -> Self {
+    pub(super) async fn log_in(directory: &ClusterDirectory, wanted: &Wanted) -> Self {
         let mut logins = BTreeMap::new();
         for host in wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)) {
             logins.insert(host.address, log_in(host.address, LOGIN_TIMEOUT).await);
@@ -113,11 +113,16 @@ impl Hosts {
     }
 
     /// Returns the hosts that have left, and could not be asked whether their vipd runs.
-    pub(super) fn unreached_formers(&self) -> impl Iterator<Item = &Departure> {
+    pub(super) fn unreached_formers(&self) -> impl Iterator<Item = &HostDeparture> {
         self.formers.iter().filter(|former| self.remote(former.address).is_err())
     }
 
-    pub(super) async fn look(&mut self, directory: &Directory, wanted: &Wanted, done: Vec<Step>) -> Seen {
+    pub(super) async fn look(
+        &mut self,
+        directory: &ClusterDirectory,
+        wanted: &Wanted,
+        done: Vec<Step>,
+    ) -> Seen {
         let present = Vec::from_iter(wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)));
         let sights = join_all(present.iter().map(|host| self.sight(host, directory))).await;
         let mut hosts = BTreeMap::new();
@@ -151,10 +156,10 @@ impl Hosts {
     }
 
     /// Also returns the socket of the host's present `vipd.toml`.
-    async fn sight(&self, host: &Host, directory: &Directory) -> (Sight, Option<PathBuf>) {
+    async fn sight(&self, host: &BlueprintHost, directory: &ClusterDirectory) -> (Sight, Option<PathBuf>) {
         let config = match directory.blueprint().check(&host.name) {
             Ok(config) => config,
-            Err(error) => return (refusal(Error::bug(error)), None),
+            Err(error) => return (refusal(CliError::bug(error)), None),
         };
         let (run, keep_configuration) = match self.dry_run(host, directory).await {
             Ok(found) => found,
@@ -182,7 +187,11 @@ impl Hosts {
     }
 
     /// Also returns true if `init` is taking the host over, and the bundle would only delete settings there.
-    async fn dry_run(&self, host: &Host, directory: &Directory) -> Result<(DryRun, bool), Sight> {
+    async fn dry_run(
+        &self,
+        host: &BlueprintHost,
+        directory: &ClusterDirectory,
+    ) -> Result<(DryRun, bool), Sight> {
         let attempt = async |options: &str| {
             let call = Call::install(host, &format!("--replace-all {options} --dry-run -o json"));
             self.ask(&call, directory).await.map(|reply| parse::<DryRun>(&reply)).map_err(Sight::NoLogin)
@@ -200,10 +209,10 @@ impl Hosts {
                 return Ok((run, true));
             }
         }
-        Err(refusal(Error::new(Kind::Refused, failure.cause, failure.next)))
+        Err(refusal(CliError::new(CliErrorKind::Refused, failure.cause, failure.next)))
     }
 
-    async fn daemon(&self, address: Ipv4Addr, directory: &Directory) -> Daemon {
+    async fn daemon(&self, address: Ipv4Addr, directory: &ClusterDirectory) -> Daemon {
         let Ok(reply) = self.ask(&Call::new(address, "vipctl status -o json"), directory).await else {
             return Daemon::Absent;
         };
@@ -219,7 +228,7 @@ impl Hosts {
     }
 
     /// Runs a command that changes nothing. So it is safe to repeat after a lost connection.
-    async fn ask(&self, call: &Call, directory: &Directory) -> Result<Reply, NoLogin> {
+    async fn ask(&self, call: &Call, directory: &ClusterDirectory) -> Result<SshCommandResult, SshError> {
         let (remote, words) = (self.remote(call.address)?, self.words(call));
         let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
         match remote.run(&words, &input).await {
@@ -228,13 +237,17 @@ impl Hosts {
         }
     }
 
-    pub(super) async fn run(&self, call: &Call, directory: &Directory) -> Result<Reply, NoLogin> {
+    pub(super) async fn run(
+        &self,
+        call: &Call,
+        directory: &ClusterDirectory,
+    ) -> Result<SshCommandResult, SshError> {
         let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
         self.remote(call.address)?.run_aloud(&self.words(call), &input).await
     }
 
     /// Returns the line that a user would type for `action`.
-    pub(super) fn line(&self, action: &Action, directory: &Directory) -> String {
+    pub(super) fn line(&self, action: &Action, directory: &ClusterDirectory) -> String {
         match action {
             Action::Renew(name) => format!("{} --renew {name}", directory.init_command()),
             Action::Aws(None) => format!("sh {}", directory.word(AWS_SCRIPT)),
@@ -243,10 +256,10 @@ impl Hosts {
         }
     }
 
-    pub(super) fn line_of(&self, call: &Call, directory: &Directory) -> String {
+    pub(super) fn line_of(&self, call: &Call, directory: &ClusterDirectory) -> String {
         let input =
             call.bundle.as_ref().map(|name| format!(" < {}", directory.word(&format!("{name}.bundle"))));
-        let remote = self.remote(call.address).cloned().unwrap_or_else(|_| Remote::untried(call.address));
+        let remote = self.remote(call.address).cloned().unwrap_or_else(|_| SshHost::untried(call.address));
         remote.line(&self.words(call)) + &input.unwrap_or_default()
     }
 
@@ -261,15 +274,15 @@ impl Hosts {
         words
     }
 
-    fn remote(&self, address: Ipv4Addr) -> Result<&Remote, NoLogin> {
+    fn remote(&self, address: Ipv4Addr) -> Result<&SshHost, SshError> {
         let login =
-            self.logins.get(&address).ok_or_else(|| NoLogin::Down(format!("{address} is skipped")))?;
+            self.logins.get(&address).ok_or_else(|| SshError::Down(format!("{address} is skipped")))?;
         login.as_ref().map_err(Clone::clone)
     }
 }
 
 /// Parses the output of `vipctl -o json`. Without any JSON, sudo has failed or vipctl is missing.
-fn parse<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
+fn parse<T: DeserializeOwned>(reply: &SshCommandResult) -> Result<T, Failure> {
     reply.json().ok_or_else(|| {
         let reported = reply.json::<BTreeMap<String, Failure>>().and_then(|mut page| page.remove("error"));
         reported.unwrap_or_else(|| Failure {
@@ -277,13 +290,13 @@ fn parse<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
             cause: format!("sudo vipctl has printed no result: {}", reply.complaint()),
             next: format!(
                 "install vipd {} or newer there, and allow sudo without a password",
-                Release::PREVIOUS
+                ReleaseVersion::PREVIOUS
             ),
         })
     })
 }
 
 /// The advice is the only sign by which `vipctl install` says that the host needs a key.
-fn refusal(error: Error) -> Sight {
+fn refusal(error: CliError) -> Sight {
     Sight::Refusal { needs_key: error.next.contains("--renew"), error }
 }

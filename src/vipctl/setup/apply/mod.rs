@@ -22,8 +22,8 @@ use std::process::{Command, ExitCode, Stdio};
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render;
 use vipd_model::Name;
 
@@ -31,7 +31,7 @@ use self::hosts::Hosts;
 use self::obstacle::Advice;
 use self::state::{Seen, Wanted};
 use self::step::{Action, Step};
-use crate::init::directory::{self, Directory};
+use crate::init::directory::{self, ClusterDirectory};
 
 /// Put the files of vipctl init in force, in AWS and on every host
 ///
@@ -67,13 +67,13 @@ struct Page<'a> {
 }
 
 struct Run {
-    directory: Directory,
+    directory: ClusterDirectory,
     hosts: Hosts,
-    output: Output,
+    output: OutputFormat,
 }
 
-pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
-    let mut directory = Directory::open(&directory::find(arguments.dir.as_deref(), None))?;
+pub async fn run(arguments: &Arguments, output: OutputFormat) -> Result<ExitCode, CliError> {
+    let mut directory = ClusterDirectory::open(&directory::find(arguments.dir.as_deref(), None))?;
     let mut wanted = Wanted::of(&directory, &arguments.skip)?;
     if !arguments.dry_run {
         // An interrupted `init` may have left a certificate in a bundle alone. No host may get one that cannot be revoked.
@@ -119,7 +119,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     };
     let advice = run.advice(&wanted, &seen);
     page.warnings.extend(advice.warnings());
-    if output == Output::Table || ended.is_err() {
+    if output == OutputFormat::Table || ended.is_err() {
         console::warn(&page.warnings);
     }
     ended?;
@@ -133,8 +133,11 @@ impl Run {
         match action {
             Action::Renew(name) => self.directory.renew(name).map_err(|error| error.cause),
             Action::Aws(option) => {
-                let stdout =
-                    if self.output == Output::Table { Stdio::inherit() } else { std::io::stderr().into() };
+                let stdout = if self.output == OutputFormat::Table {
+                    Stdio::inherit()
+                } else {
+                    std::io::stderr().into()
+                };
                 let mut script = Command::new("sh");
                 script.arg("--").arg(self.directory.path.join(directory::AWS_SCRIPT)).args(option);
                 let status = script.stdout(stdout).status().map_err(|error| error.to_string())?;
@@ -151,8 +154,8 @@ impl Run {
     /// Prints progress. A reader that has gone must not stop a change in its middle.
     fn say(&self, text: &str) {
         match self.output {
-            Output::Table => console::say_last(text),
-            Output::Json => console::complain(text),
+            OutputFormat::Table => console::say_last(text),
+            OutputFormat::Json => console::complain(text),
         }
     }
 
@@ -162,7 +165,7 @@ impl Run {
 }
 
 impl Wanted {
-    fn of(directory: &Directory, skipped: &[Name]) -> Result<Self, Error> {
+    fn of(directory: &ClusterDirectory, skipped: &[Name]) -> Result<Self, CliError> {
         let blueprint = directory.blueprint();
         let wanted = Self {
             hosts: blueprint.hosts.clone(),
@@ -179,7 +182,11 @@ impl Wanted {
         if let Some(name) = skipped.iter().find(|name| blueprint.host(name).is_none() && !has_left(name)) {
             let names = Vec::from_iter(blueprint.hosts.iter().map(|host| &host.name));
             let cause = format!("--skip needs the name of a host, and {name} is none");
-            return Err(Error::new(Kind::Usage, cause, format!("name one of {}", render::words(&names))));
+            return Err(CliError::new(
+                CliErrorKind::Usage,
+                cause,
+                format!("name one of {}", render::words(&names)),
+            ));
         }
         Ok(wanted)
     }

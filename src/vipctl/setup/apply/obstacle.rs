@@ -2,18 +2,18 @@
 
 use std::net::Ipv4Addr;
 
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::remote::{self, NoLogin, SET_SSH};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::remote::{self, SET_SSH, SshError};
 use vipctl_common::render::words;
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use super::hosts::Hosts;
 use super::state::{Cluster, Member, Seen, Sight, Wanted};
 use super::step::{Call, Step};
 use crate::certs::files::{CA_KEY, CRL, RECORD};
-use crate::init::added::Aws;
-use crate::init::directory::{APPLY_SCRIPT, Directory};
+use crate::init::added::AwsProvisioningState;
+use crate::init::directory::{APPLY_SCRIPT, ClusterDirectory};
 
 /// The options of `vipctl install` that its refusals advise. `apply` never passes one on, because each loses something
 /// or concerns one host.
@@ -21,10 +21,10 @@ const INSTALL_OPTIONS: [&str; 3] = ["--discard-edits", "--roll-back", "--haproxy
 
 #[derive(Debug)]
 pub(super) enum Obstacle {
-    NoLogin(Host, NoLogin),
-    Refusal(Host, Error),
+    NoLogin(BlueprintHost, SshError),
+    Refusal(BlueprintHost, CliError),
     /// The host has a change that this copy of the directory does not know.
-    Outdated(Host),
+    Outdated(BlueprintHost),
     CannotSkip(Name),
     /// `group.toml` has another port for the member, or another name for its address.
     Renamed(Member),
@@ -62,11 +62,11 @@ pub(super) struct Advice<'a> {
     pub wanted: &'a Wanted,
     pub seen: &'a Seen,
     pub hosts: &'a Hosts,
-    pub directory: &'a Directory,
+    pub directory: &'a ClusterDirectory,
 }
 
 impl Advice<'_> {
-    pub(super) fn explain(&self, obstacle: &Obstacle) -> Error {
+    pub(super) fn explain(&self, obstacle: &Obstacle) -> CliError {
         let again = self.again();
         let redo = format!("{} && {again}", self.directory.init_command());
         let pull = format!("get the newest copy of the directory, make your change there, and run {redo}");
@@ -152,12 +152,16 @@ impl Advice<'_> {
         if obstacle.allows_forced_list() {
             next += &self.advice_to_force_list();
         }
-        let kind = if matches!(obstacle, Obstacle::CannotSkip(_)) { Kind::Usage } else { Kind::Failed };
-        Error::new(kind, cause + &self.not_in_force(), next)
+        let kind = if matches!(obstacle, Obstacle::CannotSkip(_)) {
+            CliErrorKind::Usage
+        } else {
+            CliErrorKind::Failed
+        };
+        CliError::new(kind, cause + &self.not_in_force(), next)
     }
 
     /// The error for a step that has failed. `line` is its command.
-    pub(super) fn failure(&self, step: &Step, line: &str, why: &str) -> Error {
+    pub(super) fn failure(&self, step: &Step, line: &str, why: &str) -> CliError {
         let again = self.again();
         let mut next = match step {
             Step::AwaitVote(_) => {
@@ -174,14 +178,14 @@ impl Advice<'_> {
             next += &self.advice_to_force_list();
         }
         let cause = format!("the step \"{step}\" has failed: {why}{}", self.not_in_force());
-        Error::new(Kind::Failed, cause, next)
+        CliError::new(CliErrorKind::Failed, cause, next)
     }
 
     /// Returns a sentence to append to an advice, if a running host still lacks the revocation list.
     fn advice_to_force_list(&self) -> String {
         let Self { wanted, seen, .. } = self;
         let lacks_list =
-            |host: &&Host| seen.files(host).is_some_and(|files| files.lack_list && files.is_running);
+            |host: &&BlueprintHost| seen.files(host).is_some_and(|files| files.lack_list && files.is_running);
         let Some(host) = wanted.hosts.iter().find(lacks_list) else { return String::new() };
         let user = seen.members().iter().find(|member| member.reachable && wanted.revokes(member));
         let price = match user {
@@ -197,10 +201,10 @@ impl Advice<'_> {
         )
     }
 
-    fn login(&self, host: &Host, why: &NoLogin) -> String {
+    fn login(&self, host: &BlueprintHost, why: &SshError) -> String {
         let member = self.seen.member(host).filter(|member| member.voter);
         match why {
-            NoLogin::Lost(_) => format!("run {}", self.again()),
+            SshError::Lost(_) => format!("run {}", self.again()),
             _ if member.is_some_and(|member| !member.reachable) => {
                 format!("if {} is down, run {}", host.name, self.without(host))
             }
@@ -209,7 +213,7 @@ impl Advice<'_> {
     }
 
     /// Adds the whole command to an advice of `vipctl install` that names one of its options.
-    fn refusal(&self, host: &Host, next: &str) -> String {
+    fn refusal(&self, host: &BlueprintHost, next: &str) -> String {
         let mut words = next.split(' ').map(|word| word.trim_end_matches(['.', ',', ':']));
         match words.find(|word| INSTALL_OPTIONS.contains(word)) {
             Some(option) => {
@@ -239,7 +243,7 @@ impl Advice<'_> {
     fn not_in_force(&self) -> String {
         let Self { wanted, seen, .. } = self;
         let mut parts = Vec::new();
-        let mut name = |what: &str, is_meant: &dyn Fn(&Host) -> bool| {
+        let mut name = |what: &str, is_meant: &dyn Fn(&BlueprintHost) -> bool| {
             let names = Vec::from_iter(
                 wanted.hosts.iter().filter(|host| is_meant(host)).map(|host| host.name.as_str()),
             );
@@ -265,7 +269,7 @@ impl Advice<'_> {
         let leavers = seen.members().iter().filter(|member| !wanted.has_name(&member.name));
         let recorded = leavers.filter(|member| wanted.departure_of(member).is_some());
         parts.extend(recorded.map(|member| format!("the removal of {}", member.name)));
-        parts.extend((seen.aws != Aws::Exact).then(|| "the change of AWS".to_owned()));
+        parts.extend((seen.aws != AwsProvisioningState::Exact).then(|| "the change of AWS".to_owned()));
         let mut text =
             if parts.is_empty() { String::new() } else { format!(". Not in force: {}", parts.join("; ")) };
         for member in seen.members() {
@@ -363,7 +367,7 @@ impl Advice<'_> {
         self.command(&self.wanted.skipped)
     }
 
-    fn without(&self, host: &Host) -> String {
+    fn without(&self, host: &BlueprintHost) -> String {
         self.command(&[&self.wanted.skipped[..], std::slice::from_ref(&host.name)].concat())
     }
 

@@ -13,13 +13,13 @@
 
 #![allow(clippy::result_large_err, reason = "a run ends at its first obstacle")]
 
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use super::obstacle::Obstacle;
 use super::state::{Cluster, Files, Member, Seen, Sight, Wanted};
 use super::step::Step;
-use crate::init::added::Aws;
+use crate::init::added::AwsProvisioningState;
 
 type Choice = Result<Option<Step>, Obstacle>;
 
@@ -98,7 +98,7 @@ impl Plan<'_> {
 
     /// Returns true if the cluster cannot get its members without `host`. A cluster whose members are all stopped looks
     /// like a new one until one of them runs.
-    fn must_take_part(&self, host: &Host) -> bool {
+    fn must_take_part(&self, host: &BlueprintHost) -> bool {
         match &self.seen.cluster {
             Cluster::Unformed => self.present().all(|(_, files)| files.is_fresh || files.is_running),
             Cluster::NoMajority => self.seen.hosts.is_empty(),
@@ -148,7 +148,7 @@ impl Plan<'_> {
     }
 
     /// Returns true if `host` needs a key that this copy lacks, as a colleague's clone does, and the copy can issue one.
-    fn gets_key(&self, host: &Host) -> bool {
+    fn gets_key(&self, host: &BlueprintHost) -> bool {
         let member = self.seen.member(host);
         let is_outdated = member.is_some_and(|member| self.wanted.outdates(member));
         let needs_key = match self.seen.hosts.get(&host.name) {
@@ -165,7 +165,7 @@ impl Plan<'_> {
     fn prepare(&self) -> Option<Step> {
         let has_new_instance =
             self.present().any(|(_, files)| files.is_fresh) && !self.seen.done.contains(&Step::Prepare);
-        (self.seen.aws == Aws::Unprepared || has_new_instance).then_some(Step::Prepare)
+        (self.seen.aws == AwsProvisioningState::Unprepared || has_new_instance).then_some(Step::Prepare)
     }
 
     /// A new cluster forms once every host runs. In a cluster that has lost its majority no gate works, so a host gets its
@@ -235,7 +235,7 @@ impl Plan<'_> {
     }
 
     fn gate(&self) -> Choice {
-        let is_behind = |host: &Host, member: &Member| {
+        let is_behind = |host: &BlueprintHost, member: &Member| {
             !member.is_in_service()
                 || (self.wanted.outdates(member) && !self.wanted.keyless.contains(&host.name))
         };
@@ -257,7 +257,7 @@ impl Plan<'_> {
         }
     }
 
-    fn check_restart(&self, host: &Host) -> Result<(), Obstacle> {
+    fn check_restart(&self, host: &BlueprintHost) -> Result<(), Obstacle> {
         match self.seen.members().iter().find(|member| !member.votes()) {
             Some(silent) if self.seen.files(host).is_some_and(|files| files.need_restart) => {
                 Err(Obstacle::RestartUnsafe { host: host.name.clone(), silent: silent.name.clone() })
@@ -295,14 +295,14 @@ impl Plan<'_> {
         if self.seen.members().iter().any(|member| member.reachable && self.wanted.revokes(member)) {
             return None;
         }
-        let lacks_list = |host: &Host| self.seen.files(host).is_some_and(|files| files.lack_list);
+        let lacks_list = |host: &BlueprintHost| self.seen.files(host).is_some_and(|files| files.lack_list);
         let due =
             self.staying().filter(|(host, member)| member.votes() && lacks_list(host) && !self.is_due(host));
         due.min_by_key(|(_, member)| self.is_owner(member)).map(|(host, _)| Step::InstallList(host.clone()))
     }
 
     fn prune(&self) -> Option<Step> {
-        (self.seen.aws == Aws::Unpruned).then_some(Step::Prune)
+        (self.seen.aws == AwsProvisioningState::Unpruned).then_some(Step::Prune)
     }
 
     /// No step is left, so this copy cannot supply what is still missing.
@@ -318,12 +318,12 @@ impl Plan<'_> {
     }
 
     /// The wanted hosts that would take their bundles.
-    fn present(&self) -> impl Iterator<Item = (&Host, &Files)> {
+    fn present(&self) -> impl Iterator<Item = (&BlueprintHost, &Files)> {
         self.wanted.hosts.iter().filter_map(|host| Some((host, self.seen.files(host)?)))
     }
 
     /// Those of them that are members.
-    fn staying(&self) -> impl Iterator<Item = (&Host, &Member)> {
+    fn staying(&self) -> impl Iterator<Item = (&BlueprintHost, &Member)> {
         self.present().filter_map(|(host, _)| Some((host, self.seen.member(host)?)))
     }
 
@@ -335,7 +335,7 @@ impl Plan<'_> {
     }
 
     /// Returns true if `host` needs its bundle for more than the revocation list.
-    fn is_due(&self, host: &Host) -> bool {
+    fn is_due(&self, host: &BlueprintHost) -> bool {
         self.seen.files(host).is_some_and(|files| files.differ || !files.is_running)
             || self.seen.member(host).is_some_and(Member::lags_its_file)
     }

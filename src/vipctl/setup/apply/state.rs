@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::Deserialize;
-use vipctl_common::error::Error;
-use vipctl_common::remote::NoLogin;
-use vipd_config::bundle::Host;
+use vipctl_common::error::CliError;
+use vipctl_common::remote::SshError;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use super::step::Step;
-use crate::init::added::Aws;
-use crate::init::departures::Departure;
-use crate::init::directory::Newest;
+use crate::init::added::AwsProvisioningState;
+use crate::init::departures::HostDeparture;
+use crate::init::directory::NewestCertificate;
 
 #[derive(Clone)]
 pub(super) struct Wanted {
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<BlueprintHost>,
     pub peer_port: u16,
-    pub departures: Vec<Departure>,
+    pub departures: Vec<HostDeparture>,
     /// The serial numbers on the directory's revocation list.
     pub revoked: BTreeSet<String>,
     /// A member has no entry if the directory knows no certificate of it.
-    pub newest: BTreeMap<Name, Newest>,
+    pub newest: BTreeMap<Name, NewestCertificate>,
     /// The members whose bundles have no key.
     pub keyless: Vec<Name>,
     pub can_sign: bool,
@@ -33,22 +33,22 @@ pub(super) struct Wanted {
 
 #[derive(Clone)]
 pub(super) struct Seen {
-    pub aws: Aws,
+    pub aws: AwsProvisioningState,
     /// Every wanted host that is not skipped.
     pub hosts: BTreeMap<Name, Sight>,
     pub cluster: Cluster,
     /// The hosts that have left `group.toml` in an unfinished change, and still accept a login.
-    pub formers: Vec<Departure>,
+    pub formers: Vec<HostDeparture>,
     /// The steps of this run so far.
     pub done: Vec<Step>,
 }
 
 #[derive(Clone)]
 pub(super) enum Sight {
-    NoLogin(NoLogin),
+    NoLogin(SshError),
     /// The host would not take its bundle.
     Refusal {
-        error: Error,
+        error: CliError,
         needs_key: bool,
     },
     Files(Files),
@@ -107,7 +107,7 @@ pub(super) struct Member {
 
 impl Wanted {
     /// Returns the record that `member` has left `group.toml`.
-    pub(super) fn departure_of(&self, member: &Member) -> Option<&Departure> {
+    pub(super) fn departure_of(&self, member: &Member) -> Option<&HostDeparture> {
         self.departures.iter().find(|departure| member.is(&departure.name, departure.address))
     }
 
@@ -138,11 +138,11 @@ impl Seen {
     }
 
     /// Returns the member with the name and the address of `host`.
-    pub(super) fn member(&self, host: &Host) -> Option<&Member> {
+    pub(super) fn member(&self, host: &BlueprintHost) -> Option<&Member> {
         self.members().iter().find(|member| member.is(&host.name, host.address))
     }
 
-    pub(super) fn files(&self, host: &Host) -> Option<&Files> {
+    pub(super) fn files(&self, host: &BlueprintHost) -> Option<&Files> {
         if let Sight::Files(files) = self.hosts.get(&host.name)? { Some(files) } else { None }
     }
 }

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use super::state::{Member, Seen, Wanted};
-use crate::init::departures::Departure;
+use crate::init::departures::HostDeparture;
 
 /// How long a member may take to get into service. HAProxy's first checks of slow servers take the longest.
 const SERVICE_WAIT: &str = "2m";
@@ -19,20 +19,20 @@ const VOTE_WAIT: &str = "30s";
 pub(super) enum Step {
     Renew(Name),
     Prepare,
-    Install(Host),
+    Install(BlueprintHost),
     /// The same command, for a host that lacks only the revocation list.
-    InstallList(Host),
-    AwaitVote(Host),
-    Await(Host),
+    InstallList(BlueprintHost),
+    AwaitVote(BlueprintHost),
+    Await(BlueprintHost),
     HandOver(Name),
-    Add(Host),
+    Add(BlueprintHost),
     Promote(Name),
     /// The host takes the place of the silent member with its name.
-    Replace(Host),
+    Replace(BlueprintHost),
     Drain(Name),
     Undrain(Name),
     Remove(Name),
-    Stop(Departure),
+    Stop(HostDeparture),
     Prune,
 }
 
@@ -57,7 +57,7 @@ impl Call {
         Self { address, words: line.split_whitespace().map(str::to_owned).collect(), bundle: None }
     }
 
-    pub(super) fn install(host: &Host, options: &str) -> Self {
+    pub(super) fn install(host: &BlueprintHost, options: &str) -> Self {
         Self {
             bundle: Some(host.name.clone()),
             ..Self::new(host.address, &format!("vipctl install {options} -"))
@@ -92,7 +92,7 @@ impl Step {
     pub(super) fn action(&self, wanted: &Wanted, seen: &Seen) -> Action {
         let via = seen.view().map_or(Ipv4Addr::UNSPECIFIED, |view| view.via);
         let order = |words: String| Call::new(via, &format!("vipctl {words}"));
-        let newcomer = |host: &Host| {
+        let newcomer = |host: &BlueprintHost| {
             let role = if host.is_witness { "--witness" } else { "" };
             format!("{} --peer {}:{} {role}", host.name, host.address, wanted.peer_port)
         };

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_model::{Name, WallMs};
-use vipd_transport::tls::{Identity, Lifetime, Role, certificates, describe, private_key};
+use vipd_transport::tls::{
+    AccessRole, CertificateIdentity, CertificateLifetime, certificates, describe, private_key,
+};
 
 use super::files::{CA_CERT, CA_KEY, days_left, failed, valid_for};
 
@@ -21,77 +23,77 @@ pub(crate) struct CaCertificate {
     /// The cluster name in the CA's certificate. `certs init` includes this name, but other CAs may lack it.
     pub cluster: Option<Name>,
     pub subject: String,
-    pub lifetime: Lifetime,
+    pub lifetime: CertificateLifetime,
     pem: Vec<u8>,
 }
 
 /// A CA with its key, loaded from its directory.
-pub(crate) struct Ca {
+pub(crate) struct CertificateAuthority {
     pub certificate: CaCertificate,
     pub issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key, in PEM.
-pub(crate) struct Pair {
+pub(crate) struct CertificateWithKey {
     pub cert: String,
     pub key: String,
     pub until: WallMs,
 }
 
 impl CaCertificate {
-    pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(dir: &Path) -> Result<Self, CliError> {
         let cert_file = dir.join(CA_CERT);
         let pem = read(&cert_file)?;
         let described = describe(&pem).map_err(|e| unfit(dir, &e))?;
         let described = described.first().filter(|d| d.is_ca).ok_or_else(|| unfit(dir, &"it is not a CA"))?;
         if days_left(described.until) < 0 {
-            return Err(Error::new(
-                Kind::Refused,
+            return Err(CliError::new(
+                CliErrorKind::Refused,
                 format!("{}: the CA expired on {}", cert_file.display(), described.until.rfc3339()),
                 "make a new one (vipctl certs init) and put both into every tls.ca while certificates are exchanged",
             ));
         }
         let cluster =
             described.uris.iter().find_map(|uri| uri.strip_prefix("spiffe://")?.parse::<Name>().ok());
-        let lifetime = Lifetime { from: described.from, until: described.until };
+        let lifetime = CertificateLifetime { from: described.from, until: described.until };
         Ok(Self { cluster, subject: described.subject.clone(), lifetime, pem })
     }
 
     /// Returns the cluster name for new certificates, taken from the CA or from `asked`. Fails if the two conflict, or
     /// if neither provides a name.
-    pub(crate) fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+    pub(crate) fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, CliError> {
         let file = dir.join(CA_CERT);
         match (&self.cluster, asked) {
             (Some(named), Some(asked)) if named != asked => {
                 let cause = format!("{} is the CA of {named}, not of {asked}", file.display());
-                Err(Error::new(Kind::Refused, cause, "name the CA of that cluster: --dir DIR"))
+                Err(CliError::new(CliErrorKind::Refused, cause, "name the CA of that cluster: --dir DIR"))
             }
             (Some(cluster), _) | (None, Some(cluster)) => Ok(cluster.clone()),
             (None, None) => {
                 let cause = format!("{} names no cluster", file.display());
-                Err(Error::new(Kind::Usage, cause, "add --cluster NAME, as in vipd.toml"))
+                Err(CliError::new(CliErrorKind::Usage, cause, "add --cluster NAME, as in vipd.toml"))
             }
         }
     }
 }
 
-fn unfit(dir: &Path, why: &dyn std::fmt::Display) -> Error {
+fn unfit(dir: &Path, why: &dyn std::fmt::Display) -> CliError {
     let cause = format!("{}: {why}", dir.join(CA_CERT).display());
-    Error::new(Kind::Usage, cause, "name the CA's directory: --dir DIR")
+    CliError::new(CliErrorKind::Usage, cause, "name the CA's directory: --dir DIR")
 }
 
-impl Ca {
-    pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
+impl CertificateAuthority {
+    pub(crate) fn read(dir: &Path) -> Result<Self, CliError> {
         let certificate = CaCertificate::read(dir)?;
         let key_file = dir.join(CA_KEY);
         let no_key = |why: String| {
             let cause = format!("{} is not a usable key: {why}", key_file.display());
-            Error::new(Kind::Usage, cause, "put the key of ca.pem there")
+            CliError::new(CliErrorKind::Usage, cause, "put the key of ca.pem there")
         };
         if key_file.try_exists().is_ok_and(|exists| !exists) {
             let cause = format!("{} is missing, so nothing can be signed", key_file.display());
             let next = "get ca.key from whoever made the CA, and put it there: it is kept out of git";
-            return Err(Error::new(Kind::Usage, cause, next));
+            return Err(CliError::new(CliErrorKind::Usage, cause, next));
         }
         let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
         let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
@@ -108,9 +110,13 @@ impl Ca {
         Ok(Self { certificate, issuer })
     }
 
-    pub(crate) fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
+    pub(crate) fn issue(
+        &self,
+        identity: &CertificateIdentity,
+        days: Option<u32>,
+    ) -> Result<CertificateWithKey, CliError> {
         let role = identity.role;
-        let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
+        let days = days.unwrap_or(if role == AccessRole::Member { u32::MAX } else { PERSON_DAYS });
         let mut params = CertificateParams::default();
         params.distinguished_name.remove(DnType::CommonName);
         params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.into_str(), identity.name));
@@ -119,23 +125,25 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Only members get ServerAuth. Otherwise an operator could impersonate a member to other operators.
         params.extended_key_usages = match role {
-            Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            AccessRole::Member => {
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            }
+            AccessRole::Operator | AccessRole::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
         let until = valid_for(&mut params, days, self.certificate.lifetime.until);
         let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(|e| failed(&e))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
-        Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
+        Ok(CertificateWithKey { cert: certificate.pem(), key: key.serialize_pem(), until })
     }
 }
 
 /// Reads a PEM file in the CA's directory.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CliError> {
     vipd_config::file::read(path).map_err(|error| {
         let cause = format!("cannot read {}: {error}", path.display());
-        Error::new(
-            Kind::Usage,
+        CliError::new(
+            CliErrorKind::Usage,
             cause,
             "name the directory of the CA: --dir DIR; a new CA (vipctl certs init) is for a new cluster",
         )

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rcgen::CertificateParams;
 use time::OffsetDateTime;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::{create, exists, replace};
 use vipd_model::WallMs;
 
@@ -54,13 +54,13 @@ pub(crate) fn valid_for(params: &mut CertificateParams, days: u32, latest: WallM
 }
 
 /// Wraps an rcgen error. The message reports a bug in vipctl, because names are validated before they reach rcgen.
-pub(crate) fn failed(error: &rcgen::Error) -> Error {
-    Error::bug(format!("the certificate cannot be made: {error}"))
+pub(crate) fn failed(error: &rcgen::Error) -> CliError {
+    CliError::bug(format!("the certificate cannot be made: {error}"))
 }
 
 /// Writes both a key and its certificate, or neither. Fails if either file exists, because an overwritten key cannot be
 /// recovered, and every member that relies on it would need a new key.
-pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> {
+pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), CliError> {
     // The certificate waits under this name until the key is whole. So the file shows that an interrupted run has left the
     // key, which nobody has used.
     let waiting = cert.0.with_added_extension("new");
@@ -75,8 +75,8 @@ pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), 
     replace(&waiting, cert.1.as_bytes(), 0o644, None)?;
     create(key.0, key.1, 0o600).inspect_err(|_| drop(std::fs::remove_file(&waiting)))?;
     std::fs::rename(&waiting, cert.0).map_err(|error| {
-        Error::new(
-            Kind::Failed,
+        CliError::new(
+            CliErrorKind::Failed,
             format!("{} cannot be written: {error}", cert.0.display()),
             "run the command again",
         )
@@ -84,7 +84,7 @@ pub(crate) fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), 
 }
 
 /// Creates a directory for keys, and makes git ignore them. A directory with other files is the user's, and stays as it is.
-pub(crate) fn make_key_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn make_key_dir(dir: &Path) -> Result<(), CliError> {
     make_dir(dir)?;
     let mut files = dir.read_dir().into_iter().flatten().flatten();
     if files.all(|file| file.file_name().as_encoded_bytes().starts_with(b".tmp")) {
@@ -96,14 +96,14 @@ pub(crate) fn make_key_dir(dir: &Path) -> Result<(), Error> {
 
 /// Makes git ignore the files that contain a key, and those that are useless without them. An interrupted write leaves a
 /// temporary file behind.
-pub(crate) fn ignore_secrets(dir: &Path) -> Result<(), Error> {
+pub(crate) fn ignore_secrets(dir: &Path) -> Result<(), CliError> {
     let comment =
         "# Never commit a key. A bundle or a temporary file may contain one, and apply.sh needs the bundles.";
     add_lines(&dir.join(".gitignore"), comment, &["*.key", "*.bundle", ".tmp*", "operator.pem", "apply.sh"])
 }
 
 /// Appends those of `lines` that the file at `path` lacks, below `comment`.
-pub(crate) fn add_lines(path: &Path, comment: &str, lines: &[&str]) -> Result<(), Error> {
+pub(crate) fn add_lines(path: &Path, comment: &str, lines: &[&str]) -> Result<(), CliError> {
     let before = vipd_config::file::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&before);
     let missing = Vec::from_iter(
@@ -118,11 +118,11 @@ pub(crate) fn add_lines(path: &Path, comment: &str, lines: &[&str]) -> Result<()
 }
 
 /// Creates a directory that only the current user can access.
-pub(crate) fn make_dir(dir: &Path) -> Result<(), Error> {
+pub(crate) fn make_dir(dir: &Path) -> Result<(), CliError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|error| {
         let cause = format!("{} cannot be made: {error}", dir.display());
-        Error::new(Kind::Failed, cause, "name another place: --dir DIR, --out DIR")
+        CliError::new(CliErrorKind::Failed, cause, "name another place: --dir DIR, --out DIR")
     })
 }

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::Args;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType};
 use serde::Serialize;
-use vipctl_common::console::Output;
-use vipctl_common::error::Error;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::CliError;
 use vipd_model::{Name, WallMs};
 
 use super::ca::KEY_ALGORITHM;
@@ -18,7 +18,7 @@ pub(crate) const CA_DAYS: u32 = 3650;
 /// Make a CA for one cluster: ca.pem for every member and operator, and ca.key, which no member may have
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl certs init --cluster edge --dir pki")]
-pub(crate) struct Arguments {
+pub(crate) struct CertsInitArguments {
     /// The cluster, as in vipd.toml
     #[arg(long, value_name = "NAME")]
     cluster: Name,
@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct CertsInitOutput {
     cluster: String,
     ca: PathBuf,
     key: PathBuf,
@@ -40,7 +40,7 @@ struct Made {
 }
 
 /// Writes a new CA into `dir`, and returns its expiry time.
-pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
+pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, CliError> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     // The name must be unique, because a revocation list identifies its CA by name alone, and a cluster has two CAs
@@ -65,10 +65,10 @@ pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Er
     Ok(until)
 }
 
-pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &CertsInitArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let until = create(&arguments.dir, &arguments.cluster, arguments.days)?;
     let (ca, ca_key) = (arguments.dir.join(CA_CERT), arguments.dir.join(CA_KEY));
-    let made = Made {
+    let made = CertsInitOutput {
         cluster: arguments.cluster.to_string(),
         expires: until.rfc3339(),
         days: days_left(until),

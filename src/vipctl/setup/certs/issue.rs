@@ -5,15 +5,15 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::Error;
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::CliError;
 use vipctl_common::render;
 use vipd_model::Name;
-use vipd_transport::tls::{Identity, Role};
+use vipd_transport::tls::{AccessRole, CertificateIdentity};
 
-use super::ca::Ca;
+use super::ca::CertificateAuthority;
 use super::files::{CA_CERT, RECORD, days_left, make_key_dir, write_pair};
-use super::record::Record;
+use super::record::IssuanceRecord;
 
 /// Issue a certificate and its key
 ///
@@ -26,10 +26,10 @@ Examples:
   vipctl certs issue member az-a --dir pki
   vipctl certs issue operator alice --dir pki --days 30
   vipctl certs issue viewer grafana --dir pki --out /tmp/grafana")]
-pub(crate) struct Arguments {
+pub(crate) struct CertsIssueArguments {
     /// The kind of certificate
     #[arg(value_enum)]
-    role: Which,
+    role: CertificateRole,
     /// The holder: a member's name as in vipd.toml, or a person's or program's (a-z, 0-9 and -)
     name: Name,
     /// The directory with ca.pem and ca.key
@@ -47,7 +47,7 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Which {
+enum CertificateRole {
     /// A member of the cluster, on the peer port
     Member,
     /// An operator, who may run every command
@@ -57,7 +57,7 @@ enum Which {
 }
 
 #[derive(Serialize)]
-struct Issued {
+struct CertsIssueOutput {
     identity: String,
     role: &'static str,
     name: String,
@@ -69,31 +69,31 @@ struct Issued {
     days: i64,
 }
 
-pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &CertsIssueArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let role = match arguments.role {
-        Which::Member => Role::Member,
-        Which::Operator => Role::Operator,
-        Which::Viewer => Role::Viewer,
+        CertificateRole::Member => AccessRole::Member,
+        CertificateRole::Operator => AccessRole::Operator,
+        CertificateRole::Viewer => AccessRole::Viewer,
     };
-    let ca = Ca::read(&arguments.dir)?;
+    let ca = CertificateAuthority::read(&arguments.dir)?;
     let cluster = ca.certificate.cluster_of(&arguments.dir, arguments.cluster.as_ref())?;
-    let identity = Identity { cluster, role, name: arguments.name.clone() };
+    let identity = CertificateIdentity { cluster, role, name: arguments.name.clone() };
     let pair = ca.issue(&identity, arguments.days)?;
 
     let stem = match role {
-        Role::Member => identity.name.to_string(),
-        Role::Operator | Role::Viewer => format!("{}-{}", role.into_str(), identity.name),
+        AccessRole::Member => identity.name.to_string(),
+        AccessRole::Operator | AccessRole::Viewer => format!("{}-{}", role.into_str(), identity.name),
     };
     let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
     make_key_dir(out)?;
     let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
     write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
-    let record = Record::read(&arguments.dir, &ca.certificate);
+    let record = IssuanceRecord::read(&arguments.dir, &ca.certificate);
     if let Err(error) = record.and_then(|mut record| record.add(&identity, &pair.cert)) {
         let warning = format!("{error}. Keep {}: revoking this certificate needs the file", cert.display());
         console::complain(&format!("warning: {}\n", render::clean(&warning)));
     }
-    let issued = Issued {
+    let issued = CertsIssueOutput {
         identity: identity.to_string(),
         role: role.into_str(),
         name: identity.name.to_string(),

@@ -11,8 +11,8 @@ mod show;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use vipctl_common::console::Output;
-use vipctl_common::error::Error;
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::CliError;
 
 /// Make a CA and certificates for members, operators and viewers, and show what they contain
 ///
@@ -27,24 +27,24 @@ Examples:
   vipctl certs issue operator alice --dir pki
   vipctl certs revoke operator alice --dir pki
   vipctl certs show pki/*.pem")]
-pub struct Arguments {
+pub struct CertsArguments {
     #[command(subcommand)]
-    what: What,
+    what: CertsCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
-    Init(init::Arguments),
-    Issue(issue::Arguments),
-    Revoke(revoke::Arguments),
-    Show(show::Arguments),
+enum CertsCommand {
+    Init(init::CertsInitArguments),
+    Issue(issue::CertsIssueArguments),
+    Revoke(revoke::CertsRevokeArguments),
+    Show(show::CertsShowArguments),
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub fn run(arguments: &CertsArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     match &arguments.what {
-        What::Init(arguments) => init::run(arguments, output),
-        What::Issue(arguments) => issue::run(arguments, output),
-        What::Revoke(arguments) => revoke::run(arguments, output),
-        What::Show(arguments) => show::run(arguments, output),
+        CertsCommand::Init(arguments) => init::run(arguments, output),
+        CertsCommand::Issue(arguments) => issue::run(arguments, output),
+        CertsCommand::Revoke(arguments) => revoke::run(arguments, output),
+        CertsCommand::Show(arguments) => show::run(arguments, output),
     }
 }

@@ -8,11 +8,11 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{new_file, render};
-use vipd_config::bundle::Bundle;
+use vipd_config::bundle::InstallBundle;
 use vipd_model::WallMs;
-use vipd_transport::tls::{Described, Identity, Lifetime, Revoked, describe};
+use vipd_transport::tls::{CertificateDetails, CertificateIdentity, CertificateLifetime, CrlEntry, describe};
 
 use super::ca::CaCertificate;
 use super::files::{BACKDATED_MS, ISSUED, RECORD, make_dir};
@@ -27,20 +27,20 @@ const MAX_BYTES: u64 = 64 << 20;
 const CONFLICT_MARKS: [&str; 4] = ["<<<<<<<", "|||||||", "=======", ">>>>>>>"];
 
 #[derive(Clone)]
-pub(crate) struct Certificate {
+pub(crate) struct IssuedCertificate {
     /// The URI, or the subject of a certificate that has none.
     pub identity: String,
     pub serial: Vec<u8>,
-    pub lifetime: Lifetime,
+    pub lifetime: CertificateLifetime,
     issuer: String,
 }
 
-impl Certificate {
-    pub(crate) fn of(leaf: &Described) -> Self {
+impl IssuedCertificate {
+    pub(crate) fn of(leaf: &CertificateDetails) -> Self {
         Self {
             identity: leaf.uris.first().unwrap_or(&leaf.subject).clone(),
             serial: leaf.serial_bytes.clone(),
-            lifetime: Lifetime { from: leaf.from, until: leaf.until },
+            lifetime: CertificateLifetime { from: leaf.from, until: leaf.until },
             issuer: render::clean(&leaf.issuer),
         }
     }
@@ -70,7 +70,7 @@ impl Certificate {
         self.issuer.trim() == render::clean(&ca.subject).trim()
     }
 
-    pub(crate) fn is_among(&self, revoked: &[Revoked]) -> bool {
+    pub(crate) fn is_among(&self, revoked: &[CrlEntry]) -> bool {
         revoked.iter().any(|one| one.serial == self.serial)
     }
 
@@ -86,7 +86,12 @@ impl Certificate {
         let serial = bytes.collect::<Option<_>>()?;
         let from = WallMs::of_rfc3339(fields.next()?)?;
         let until = WallMs::of_rfc3339(fields.next()?)?;
-        Some(Self { identity, serial, lifetime: Lifetime { from, until }, issuer: fields.next()?.to_owned() })
+        Some(Self {
+            identity,
+            serial,
+            lifetime: CertificateLifetime { from, until },
+            issuer: fields.next()?.to_owned(),
+        })
     }
 }
 
@@ -94,18 +99,18 @@ pub(crate) fn serial_text(serial: &[u8]) -> String {
     Vec::from_iter(serial.iter().map(|byte| format!("{byte:02x}"))).join(":")
 }
 
-pub(crate) struct Record {
+pub(crate) struct IssuanceRecord {
     dir: PathBuf,
     /// The certificates of the directory's CA, the latest last.
-    certificates: Vec<Certificate>,
+    certificates: Vec<IssuedCertificate>,
     /// The lines of other CAs. They are kept, because `ca.pem` may have been exchanged by mistake.
-    foreign: Vec<Certificate>,
+    foreign: Vec<IssuedCertificate>,
 }
 
-impl Record {
+impl IssuanceRecord {
     /// Reads the record in `dir`, and adds the certificates of which `dir` only has a file. Versions before 0.11 keep no
     /// record.
-    pub(crate) fn read(dir: &Path, ca: &CaCertificate) -> Result<Self, Error> {
+    pub(crate) fn read(dir: &Path, ca: &CaCertificate) -> Result<Self, CliError> {
         let mut record = Self { dir: dir.to_owned(), certificates: Vec::new(), foreign: Vec::new() };
         let mut serials = BTreeSet::new();
         for certificate in read_lines(&dir.join(RECORD))? {
@@ -125,18 +130,18 @@ impl Record {
         Ok(record)
     }
 
-    pub(crate) fn certificates(&self) -> &[Certificate] {
+    pub(crate) fn certificates(&self) -> &[IssuedCertificate] {
         &self.certificates
     }
 
     /// Returns the certificates of `holder`, which is `ROLE NAME`. The latest comes last.
-    pub(crate) fn of(&self, holder: &str) -> Vec<&Certificate> {
+    pub(crate) fn of(&self, holder: &str) -> Vec<&IssuedCertificate> {
         self.certificates.iter().filter(|one| one.holder().as_deref() == Some(holder)).collect()
     }
 
     /// Records a new certificate. Also keeps its file, by which `certs revoke` can revoke that one alone.
-    pub(crate) fn add(&mut self, identity: &Identity, pem: &str) -> Result<(), Error> {
-        if let Some(new) = Certificate::in_pem(pem.as_bytes()) {
+    pub(crate) fn add(&mut self, identity: &CertificateIdentity, pem: &str) -> Result<(), CliError> {
+        if let Some(new) = IssuedCertificate::in_pem(pem.as_bytes()) {
             // The holder's own file may be in the directory already.
             self.certificates.retain(|known| known.serial != new.serial);
             self.certificates.push(new);
@@ -148,8 +153,9 @@ impl Record {
         new_file::replace(&self.dir.join(ISSUED).join(name), pem.as_bytes(), 0o644, None)
     }
 
-    pub(crate) fn write(&self) -> Result<(), Error> {
-        let lines: String = self.foreign.iter().chain(&self.certificates).map(Certificate::line).collect();
+    pub(crate) fn write(&self) -> Result<(), CliError> {
+        let lines: String =
+            self.foreign.iter().chain(&self.certificates).map(IssuedCertificate::line).collect();
         let (path, text) = (self.dir.join(RECORD), format!("{HEADER}{lines}"));
         if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
             return Ok(());
@@ -159,13 +165,13 @@ impl Record {
 }
 
 /// Fails on a damaged line, because skipping it could leave a key valid that is reported as revoked.
-fn read_lines(path: &Path) -> Result<Vec<Certificate>, Error> {
+fn read_lines(path: &Path) -> Result<Vec<IssuedCertificate>, CliError> {
     let text = match File::open(path).and_then(|file| vipd_config::file::read_at_most(file, MAX_BYTES)) {
         Ok(bytes) => vipd_config::file::decode(&bytes).into_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => {
             let cause = format!("{} cannot be read: {error}", path.display());
-            return Err(Error::new(Kind::Usage, cause, "make the file readable, or restore it"));
+            return Err(CliError::new(CliErrorKind::Usage, cause, "make the file readable, or restore it"));
         }
     };
     let mut certificates = Vec::new();
@@ -176,9 +182,13 @@ fn read_lines(path: &Path) -> Result<Vec<Certificate>, Error> {
         {
             continue;
         }
-        certificates.push(Certificate::parse(line).ok_or_else(|| {
+        certificates.push(IssuedCertificate::parse(line).ok_or_else(|| {
             let cause = format!("{}:{number}: this line describes no certificate", path.display());
-            Error::new(Kind::Usage, cause, "restore the line from version control or a backup, or delete it")
+            CliError::new(
+                CliErrorKind::Usage,
+                cause,
+                "restore the line from version control or a backup, or delete it",
+            )
         })?);
     }
     Ok(certificates)
@@ -186,7 +196,7 @@ fn read_lines(path: &Path) -> Result<Vec<Certificate>, Error> {
 
 /// Returns the holders' certificates in the PEM files and bundles of `dir`. Those in `issued/` come first and by name,
 /// which orders the certificates of one second.
-fn in_files(dir: &Path) -> Vec<Certificate> {
+fn in_files(dir: &Path) -> Vec<IssuedCertificate> {
     let mut paths = Vec::new();
     for dir in [dir.join(ISSUED), dir.to_owned()] {
         let mut files =
@@ -194,7 +204,7 @@ fn in_files(dir: &Path) -> Vec<Certificate> {
         files.sort();
         paths.extend(files.into_iter().filter(|path| path.is_file()));
     }
-    let fits_a_line = |one: &Certificate| one.identity.chars().all(|c| c.is_ascii_graphic());
+    let fits_a_line = |one: &IssuedCertificate| one.identity.chars().all(|c| c.is_ascii_graphic());
     paths
         .iter()
         .filter_map(|path| in_file(path))
@@ -202,12 +212,12 @@ fn in_files(dir: &Path) -> Vec<Certificate> {
         .collect()
 }
 
-fn in_file(path: &Path) -> Option<Certificate> {
+fn in_file(path: &Path) -> Option<IssuedCertificate> {
     match path.extension()?.to_str()? {
-        "pem" => Certificate::in_pem(&vipd_config::file::read(path).ok()?),
-        "bundle" => {
-            Certificate::in_pem(Bundle::read(&vipd_config::file::read(path).ok()?).ok()?.cert?.as_bytes())
-        }
+        "pem" => IssuedCertificate::in_pem(&vipd_config::file::read(path).ok()?),
+        "bundle" => IssuedCertificate::in_pem(
+            InstallBundle::read(&vipd_config::file::read(path).ok()?).ok()?.cert?.as_bytes(),
+        ),
         _ => None,
     }
 }

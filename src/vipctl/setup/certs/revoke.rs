@@ -9,16 +9,16 @@ use clap::Args;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use serde::Serialize;
 use vipctl_common::cluster_dir::has_run_in;
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
 use vipctl_common::{new_file, render};
 use vipd_runtime::clock::wall;
-use vipd_transport::tls::{Revoked, describe, describe_lists, revoked};
+use vipd_transport::tls::{CrlEntry, describe, describe_lists, revoked};
 
-use super::ca::Ca;
+use super::ca::CertificateAuthority;
 use super::files::{CRL, days_left, failed, moment};
-use super::record::{Certificate, Record};
+use super::record::{IssuanceRecord, IssuedCertificate};
 
 const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 
@@ -33,7 +33,7 @@ Examples:
   vipctl certs revoke operator alice --dir edge
   vipctl certs revoke member az-c --dir edge
   vipctl certs revoke old/az-b.pem old/az-c.pem --dir pki")]
-pub(crate) struct Arguments {
+pub(crate) struct CertsRevokeArguments {
     /// A role (member, operator or viewer) and a name, or certificate files. If omitted, the list is only created or
     /// re-signed
     #[arg(value_name = "ROLE NAME | FILE")]
@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Serialize)]
-struct List {
+struct CertsRevokeOutput {
     crl: PathBuf,
     cluster: Option<String>,
     revoked: Vec<String>,
@@ -52,10 +52,10 @@ struct List {
     warnings: Vec<String>,
 }
 
-pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(crate) fn run(arguments: &CertsRevokeArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let dir = &arguments.dir;
-    let ca = Ca::read(dir)?;
-    let record = Record::read(dir, &ca.certificate)?;
+    let ca = CertificateAuthority::read(dir)?;
+    let record = IssuanceRecord::read(dir, &ca.certificate)?;
     let leaves = match &arguments.files[..] {
         [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
             of_holder(&record, &format!("{} {}", role.display(), name.display()), dir)?
@@ -63,19 +63,19 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
         files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
     };
     let all = extend_list(&ca, dir, &leaves)?;
-    let is_overlooked = |one: &&Certificate| {
+    let is_overlooked = |one: &&IssuedCertificate| {
         let is_valid = !one.is_among(&all) && days_left(one.lifetime.until) >= 0;
         is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
     };
     let overlooked: BTreeSet<String> =
-        record.certificates().iter().filter(is_overlooked).filter_map(Certificate::holder).collect();
+        record.certificates().iter().filter(is_overlooked).filter_map(IssuedCertificate::holder).collect();
     let dir_word = shell_word(&dir.to_string_lossy());
     let warning = |holder| {
         format!(
             "{holder} has other certificates that stay valid: vipctl certs revoke {holder} --dir {dir_word}"
         )
     };
-    let list = List {
+    let list = CertsRevokeOutput {
         crl: dir.join(CRL),
         cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
         revoked: leaves.iter().map(|leaf| leaf.identity.clone()).collect(),
@@ -87,19 +87,23 @@ pub(crate) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
 }
 
 /// Signs the list in `dir` again, with `leaves` added. Returns all its entries.
-pub(crate) fn extend_list(ca: &Ca, dir: &Path, leaves: &[Certificate]) -> Result<Vec<Revoked>, Error> {
+pub(crate) fn extend_list(
+    ca: &CertificateAuthority,
+    dir: &Path,
+    leaves: &[IssuedCertificate],
+) -> Result<Vec<CrlEntry>, CliError> {
     let path = dir.join(CRL);
     let mut all = entries(&path)?;
     for leaf in leaves {
         if !leaf.is_among(&all) {
-            all.push(Revoked { serial: leaf.serial.clone(), at: wall() });
+            all.push(CrlEntry { serial: leaf.serial.clone(), at: wall() });
         }
     }
     write_list(ca, &path, all.clone())?;
     Ok(all)
 }
 
-fn summary(list: &List, leaves: &[Certificate], dir: &Path) -> String {
+fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -> String {
     let holders: BTreeSet<&String> = list.revoked.iter().collect();
     let mut lines = Vec::new();
     for who in holders {
@@ -130,23 +134,24 @@ fn summary(list: &List, leaves: &[Certificate], dir: &Path) -> String {
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-fn of_holder(record: &Record, wanted: &str, dir: &Path) -> Result<Vec<Certificate>, Error> {
+fn of_holder(record: &IssuanceRecord, wanted: &str, dir: &Path) -> Result<Vec<IssuedCertificate>, CliError> {
     let found = record.of(wanted);
     if !found.is_empty() {
         return Ok(found.into_iter().cloned().collect());
     }
-    let holders: BTreeSet<String> = record.certificates().iter().filter_map(Certificate::holder).collect();
+    let holders: BTreeSet<String> =
+        record.certificates().iter().filter_map(IssuedCertificate::holder).collect();
     let cause = format!("{} has no certificate of {wanted}", dir.display());
     let next =
         format!("name the certificate's file, or another holder: {}", Vec::from_iter(holders).join(", "));
-    Err(Error::new(Kind::Usage, cause, next))
+    Err(CliError::new(CliErrorKind::Usage, cause, next))
 }
 
-fn of_file(ca: &Ca, file: &Path) -> Result<Certificate, Error> {
+fn of_file(ca: &CertificateAuthority, file: &Path) -> Result<IssuedCertificate, CliError> {
     let unfit = |why: String| {
         let cause = format!("{}: {why}", file.display());
-        Error::new(
-            Kind::Usage,
+        CliError::new(
+            CliErrorKind::Usage,
             cause,
             "name a role and a name, or the certificate's file as certs issue wrote it",
         )
@@ -157,7 +162,7 @@ fn of_file(ca: &Ca, file: &Path) -> Result<Certificate, Error> {
         let cause =
             format!("{} is a CA's certificate, which a revocation list cannot revoke", file.display());
         let next = "make a new CA (vipctl certs init), issue new certificates, and remove the old CA from every tls.ca";
-        return Err(Error::new(Kind::Usage, cause, next));
+        return Err(CliError::new(CliErrorKind::Usage, cause, next));
     };
     if leaf.issuer != ca.certificate.subject {
         return Err(unfit(format!(
@@ -165,10 +170,10 @@ fn of_file(ca: &Ca, file: &Path) -> Result<Certificate, Error> {
             leaf.issuer, ca.certificate.subject
         )));
     }
-    Ok(Certificate::of(&leaf))
+    Ok(IssuedCertificate::of(&leaf))
 }
 
-fn entry(one: Revoked) -> RevokedCertParams {
+fn entry(one: CrlEntry) -> RevokedCertParams {
     RevokedCertParams {
         serial_number: SerialNumber::from(one.serial),
         revocation_time: moment(one.at),
@@ -179,8 +184,9 @@ fn entry(one: Revoked) -> RevokedCertParams {
 
 /// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
 /// would lose revocations.
-pub(crate) fn entries(path: &Path) -> Result<Vec<Revoked>, Error> {
-    let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
+pub(crate) fn entries(path: &Path) -> Result<Vec<CrlEntry>, CliError> {
+    let refused =
+        |why: String, next| CliError::new(CliErrorKind::Refused, format!("{}: {why}", path.display()), next);
     let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
                   only if it never was a revocation list";
     match vipd_config::file::read(path) {
@@ -191,7 +197,7 @@ pub(crate) fn entries(path: &Path) -> Result<Vec<Revoked>, Error> {
 }
 
 /// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
-fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
+fn write_list(ca: &CertificateAuthority, path: &Path, all: Vec<CrlEntry>) -> Result<(), CliError> {
     // CRL numbers must increase (RFC 5280, section 5.2.3). Of two lists with the same entries, a member keeps the one with the
     // higher number. The time orders even the lists of two copies of the directory. The old number counts too, because this
     // clock may be behind.
@@ -201,17 +207,17 @@ fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
 }
 
 /// Signs a list without entries. Its number is low, so that a member which has a later list does not keep this one too.
-pub(crate) fn empty_list(ca: &Ca) -> Result<String, Error> {
+pub(crate) fn empty_list(ca: &CertificateAuthority) -> Result<String, CliError> {
     sign(ca, 1, Vec::new())
 }
 
 /// Signs a list with the entries of `all` that are not the members'. Returns `None` if `all` has none of a member. The
 /// result has the lowest number, so that a member drops it as soon as it has the whole list.
 pub(crate) fn list_without_members(
-    ca: &Ca,
-    record: &Record,
-    all: &[Revoked],
-) -> Result<Option<String>, Error> {
+    ca: &CertificateAuthority,
+    record: &IssuanceRecord,
+    all: &[CrlEntry],
+) -> Result<Option<String>, CliError> {
     let mut members = record.certificates().to_vec();
     members.retain(|leaf| leaf.holder().is_some_and(|holder| holder.starts_with("member ")));
     let (of_members, others): (Vec<_>, Vec<_>) =
@@ -219,7 +225,7 @@ pub(crate) fn list_without_members(
     if of_members.is_empty() { Ok(None) } else { sign(ca, 0, others).map(Some) }
 }
 
-fn sign(ca: &Ca, number: u64, all: Vec<Revoked>) -> Result<String, Error> {
+fn sign(ca: &CertificateAuthority, number: u64, all: Vec<CrlEntry>) -> Result<String, CliError> {
     let list = CertificateRevocationListParams {
         this_update: moment(wall()),
         next_update: moment(ca.certificate.lifetime.until),

@@ -5,10 +5,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::render::{self, Column, Tone, clean, dash, tone};
-use vipd_transport::tls::{Described, DescribedList, Identity, Lifetime, describe, describe_lists};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render::{self, TableColumn, TextStyle, clean, dash, tone};
+use vipd_transport::tls::{
+    CertificateDetails, CertificateIdentity, CertificateLifetime, CrlDetails, describe, describe_lists,
+};
 
 use super::files::days_left;
 
@@ -18,14 +20,14 @@ use super::files::days_left;
 Examples:
   vipctl certs show /etc/vipd/*.pem
   vipctl certs show -o json /etc/vipd/az-a.pem | jq -e '.[0].days > 7'")]
-pub(super) struct Arguments {
+pub(super) struct CertsShowArguments {
     /// PEM files. Each may contain several certificates, or revocation lists
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct CertificateOutput {
     file: PathBuf,
     identity: Option<String>,
     role: Option<&'static str>,
@@ -44,7 +46,7 @@ struct Shown {
 }
 
 #[derive(Serialize)]
-struct ShownList {
+struct RevocationListOutput {
     file: PathBuf,
     issuer: String,
     /// The serial numbers of the revoked certificates.
@@ -57,12 +59,12 @@ struct ShownList {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Item {
-    Certificate(Shown),
-    List(ShownList),
+enum CertsShowOutput {
+    Certificate(CertificateOutput),
+    List(RevocationListOutput),
 }
 
-pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub(super) fn run(arguments: &CertsShowArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let mut all = Vec::new();
     for file in &arguments.files {
         all.extend(read(file)?);
@@ -71,19 +73,27 @@ pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Err
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(file: &Path) -> Result<Vec<Item>, Error> {
+fn read(file: &Path) -> Result<Vec<CertsShowOutput>, CliError> {
     let next = "name a file with certificates in PEM";
-    let bytes = vipd_config::file::read(file)
-        .map_err(|error| Error::new(Kind::Usage, format!("cannot read {}: {error}", file.display()), next))?;
+    let bytes = vipd_config::file::read(file).map_err(|error| {
+        CliError::new(CliErrorKind::Usage, format!("cannot read {}: {error}", file.display()), next)
+    })?;
     match (describe(&bytes), describe_lists(&bytes)) {
-        (Ok(all), _) => Ok(all.into_iter().map(|one| Item::Certificate(shown_of(file, one))).collect()),
-        (Err(_), Ok(lists)) => Ok(lists.into_iter().map(|list| Item::List(shown_list(file, list))).collect()),
-        (Err(error), Err(_)) => Err(Error::new(Kind::Failed, format!("{} {error}", file.display()), next)),
+        (Ok(all), _) => Ok(all
+            .into_iter()
+            .map(|one| CertsShowOutput::Certificate(certificate_output(file, one)))
+            .collect()),
+        (Err(_), Ok(lists)) => {
+            Ok(lists.into_iter().map(|list| CertsShowOutput::List(list_output(file, list))).collect())
+        }
+        (Err(error), Err(_)) => {
+            Err(CliError::new(CliErrorKind::Failed, format!("{} {error}", file.display()), next))
+        }
     }
 }
 
-fn shown_list(file: &Path, list: DescribedList) -> ShownList {
-    ShownList {
+fn list_output(file: &Path, list: CrlDetails) -> RevocationListOutput {
+    RevocationListOutput {
         file: file.to_owned(),
         issuer: list.issuer,
         revoked: list.serials,
@@ -93,14 +103,14 @@ fn shown_list(file: &Path, list: DescribedList) -> ShownList {
     }
 }
 
-fn shown_of(file: &Path, described: Described) -> Shown {
-    let identity: Option<Identity> = match described.uris.as_slice() {
+fn certificate_output(file: &Path, described: CertificateDetails) -> CertificateOutput {
+    let identity: Option<CertificateIdentity> = match described.uris.as_slice() {
         [uri] => uri.parse().ok(),
         _ => None,
     };
     let days = days_left(described.until);
-    let lifetime = Lifetime { from: described.from, until: described.until };
-    Shown {
+    let lifetime = CertificateLifetime { from: described.from, until: described.until };
+    CertificateOutput {
         file: file.to_owned(),
         role: identity.as_ref().map(|i| i.role.into_str()),
         name: identity.as_ref().map(|i| i.name.to_string()),
@@ -120,23 +130,23 @@ fn shown_of(file: &Path, described: Described) -> Shown {
     }
 }
 
-fn table(all: &[Item]) -> String {
+fn table(all: &[CertsShowOutput]) -> String {
     let columns = [
-        Column::left("FILE"),
-        Column::left("WHO"),
-        Column::left("ISSUED BY"),
-        Column::left("EXPIRES"),
-        Column::right("DAYS"),
+        TableColumn::left("FILE"),
+        TableColumn::left("WHO"),
+        TableColumn::left("ISSUED BY"),
+        TableColumn::left("EXPIRES"),
+        TableColumn::right("DAYS"),
     ];
     let rows = all.iter().map(|item| match item {
-        Item::Certificate(certificate) => certificate_row(certificate),
-        Item::List(list) => list_row(list),
+        CertsShowOutput::Certificate(certificate) => certificate_row(certificate),
+        CertsShowOutput::List(list) => list_row(list),
     });
     render::table(&columns, rows)
 }
 
-fn list_row(list: &ShownList) -> Vec<String> {
-    let left = |days: i64| tone(if days < 0 { Tone::Warn } else { Tone::Good }, &days.to_string());
+fn list_row(list: &RevocationListOutput) -> Vec<String> {
+    let left = |days: i64| tone(if days < 0 { TextStyle::Warn } else { TextStyle::Good }, &days.to_string());
     vec![
         clean(&list.file.display().to_string()),
         format!("revocation list, {} revoked", list.revoked.len()),
@@ -146,16 +156,16 @@ fn list_row(list: &ShownList) -> Vec<String> {
     ]
 }
 
-fn certificate_row(c: &Shown) -> Vec<String> {
+fn certificate_row(c: &CertificateOutput) -> Vec<String> {
     let who = match &c.identity {
         Some(identity) => clean(identity),
         None if c.ca => format!("the CA of {}", dash(c.cluster.as_deref().unwrap_or_default())),
-        None => tone(Tone::Bad, "nobody of a cluster"),
+        None => tone(TextStyle::Bad, "nobody of a cluster"),
     };
     let left = match c.days {
-        d if d < 0 => Tone::Bad,
-        _ if c.is_due => Tone::Warn,
-        _ => Tone::Good,
+        d if d < 0 => TextStyle::Bad,
+        _ if c.is_due => TextStyle::Warn,
+        _ => TextStyle::Good,
     };
     vec![
         clean(&c.file.display().to_string()),

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use vipctl_admin_client::{DEFAULT_ENDPOINT, Global};
-use vipd_config::bundle::Blueprint;
+use vipctl_admin_client::{DEFAULT_ENDPOINT, GlobalArguments};
+use vipd_config::bundle::ClusterBlueprint;
 
 use super::directory;
-use super::history::Run;
+use super::history::InitRunRecord;
 use super::keys::{OPERATOR_CERT, OPERATOR_KEY};
 use crate::certs::files::CA_CERT;
 
@@ -15,12 +15,12 @@ use crate::certs::files::CA_CERT;
 const SIGNS_OF_MEMBER: [&str; 2] = ["/etc/vipd/member.pem", "/var/lib/vipd"];
 
 /// The directory beside which vipctl runs.
-pub struct Access {
+pub struct ClusterConnectionDefaults {
     dir: PathBuf,
-    pub blueprint: Blueprint,
+    pub blueprint: ClusterBlueprint,
 }
 
-impl Access {
+impl ClusterConnectionDefaults {
     /// Returns `None` on a member's host, where a command that names no endpoint must never reach another member.
     pub fn find() -> Option<Self> {
         let mut signs = SIGNS_OF_MEMBER.into_iter().chain(DEFAULT_ENDPOINT.strip_prefix("unix:"));
@@ -28,13 +28,13 @@ impl Access {
             return None;
         }
         let dir = directory::find(None, None);
-        let blueprint = Run::read(&dir).ok()??.setup.blueprint;
+        let blueprint = InitRunRecord::read(&dir).ok()??.setup.blueprint;
         Some(Self { dir, blueprint })
     }
 
     /// Sets the endpoints, and each file that the user has not named. If the directory gives no access, changes nothing, and
     /// returns what the user can do.
-    pub fn fill(&self, global: &mut Global) -> Result<(), String> {
+    pub fn fill(&self, global: &mut GlobalArguments) -> Result<(), String> {
         let endpoints = self.endpoints();
         if endpoints.is_empty() {
             return Err(format!(

@@ -4,11 +4,11 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use vipctl_common::error::Error;
+use vipctl_common::error::CliError;
 use vipctl_common::new_file::replace;
 
 use super::script;
-use super::setup::Setup;
+use super::setup::ClusterSetup;
 
 pub(super) const FILE: &str = "aws.added";
 
@@ -18,21 +18,21 @@ const PRUNED: &str = "vpc-pruned ";
 
 /// How AWS compares with what a configuration needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Aws {
+pub(crate) enum AwsProvisioningState {
     Unprepared,
     /// AWS has all that is needed, and more.
     Unpruned,
     Exact,
 }
 
-pub(super) fn read(dir: &Path, setup: &Setup) -> Aws {
+pub(super) fn read(dir: &Path, setup: &ClusterSetup) -> AwsProvisioningState {
     let text = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
     let id = script::id(setup).to_string();
     // A merge of two copies leaves two lines, and then neither counts.
     match Vec::from_iter(text.lines().filter(|line| is_state(line)))[..] {
-        [line] if line.strip_prefix(PRUNED) == Some(&id) => Aws::Exact,
-        [line] if line.strip_prefix(PREPARED) == Some(&id) => Aws::Unpruned,
-        _ => Aws::Unprepared,
+        [line] if line.strip_prefix(PRUNED) == Some(&id) => AwsProvisioningState::Exact,
+        [line] if line.strip_prefix(PREPARED) == Some(&id) => AwsProvisioningState::Unpruned,
+        _ => AwsProvisioningState::Unprepared,
     }
 }
 
@@ -47,9 +47,13 @@ pub(super) fn hosts(dir: &Path) -> Vec<Ipv4Addr> {
 ///
 /// A line about other needs than those of `setup` is deleted. It would count again if the change were taken back, although
 /// a colleague may have changed AWS meanwhile.
-pub(super) fn update(dir: &Path, setup: &Setup, provided: Option<&Setup>) -> Result<(), Error> {
+pub(super) fn update(
+    dir: &Path,
+    setup: &ClusterSetup,
+    provided: Option<&ClusterSetup>,
+) -> Result<(), CliError> {
     let old = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
-    let keeps_state = provided.is_none() && read(dir, setup) != Aws::Unprepared;
+    let keeps_state = provided.is_none() && read(dir, setup) != AwsProvisioningState::Unprepared;
     let kept = old.lines().filter(|line| keeps_state || !is_state(line));
     let mut text = String::from_iter(kept.flat_map(|line| [line, "\n"]));
     let id = script::id(setup);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
-use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
+use vipd_model::{AllocationId, Name, RouteTableId, RoutingMode, Vip};
 
 use super::cidr::Cidr;
 use crate::iam_policy;
@@ -26,7 +26,7 @@ Examples:
   vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --port 80 --required-backend shop \\
               --vip 192.168.77.10 --route-table rtb-0a
   vipctl init --renew az-c && sh edge/apply.sh")]
-pub struct Arguments {
+pub struct InitArguments {
     /// The hosts with HAProxy, by private IPv4 address or instance id. Without a name, a member is named after its zone
     #[arg(value_name = "[NAME=]ADDRESS")]
     pub(super) hosts: Vec<HostArgument>,
@@ -44,7 +44,7 @@ pub struct Arguments {
     pub(super) elastic_ips: Vec<AllocationId>,
     /// single: one member serves all clients. zonal: each zone's member serves that zone [default: as before, or single]
     #[arg(long, value_name = "MODE", value_parser = routing)]
-    pub(super) routing: Option<Routing>,
+    pub(super) routing: Option<RoutingMode>,
     /// A port of HAProxy that the script opens for the clients
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
@@ -92,11 +92,11 @@ pub struct Arguments {
 #[derive(Clone)]
 pub(super) struct HostArgument {
     pub name: Option<Name>,
-    pub place: Place,
+    pub place: HostIdentifier,
 }
 
 #[derive(Clone)]
-pub(super) enum Place {
+pub(super) enum HostIdentifier {
     Address(Ipv4Addr),
     Instance(String),
 }
@@ -111,8 +111,8 @@ impl FromStr for HostArgument {
             .strip_prefix("i-")
             .is_some_and(|id| !id.is_empty() && id.chars().all(|c| c.is_ascii_hexdigit()));
         let place = match address.parse() {
-            Ok(address) => Place::Address(address),
-            Err(_) if is_instance => Place::Instance(address.to_owned()),
+            Ok(address) => HostIdentifier::Address(address),
+            Err(_) if is_instance => HostIdentifier::Instance(address.to_owned()),
             Err(_) => {
                 return Err(
                     "write the host's private IPv4 address or its instance id, as in 10.0.1.10".to_owned()
@@ -133,7 +133,7 @@ pub(super) fn vip(text: &str) -> Result<Vip, String> {
     whole.parse().map_err(|error: vipd_model::ParseError| error.to_string())
 }
 
-pub(super) fn routing(text: &str) -> Result<Routing, &'static str> {
+pub(super) fn routing(text: &str) -> Result<RoutingMode, &'static str> {
     text.parse().map_err(|_| "write single or zonal")
 }
 

@@ -4,42 +4,42 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render::words;
-use vipd_config::bundle::{Blueprint, Host};
-use vipd_config::iam::Whereabouts;
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
+use vipd_config::iam::ArnComponents;
 use vipd_config::{Config, toml_value};
-use vipd_model::{Name, Routing, Vip};
+use vipd_model::{Name, RoutingMode, Vip};
 
-use super::arguments::{Arguments, HostArgument, Place};
+use super::arguments::{HostArgument, HostIdentifier, InitArguments};
 use super::cidr::Cidr;
-use super::description::Description;
-use super::discovery::{self, Vpc};
-use super::fault::Fault;
-use super::setup::{NewHost, Setup, add};
+use super::description::ClusterDescriptionFile;
+use super::discovery::{self, DiscoveredVpc};
+use super::fault::ClusterDescriptionError;
+use super::setup::{ClusterSetup, NewHost, add};
 use super::{elastic, zonal};
 
 /// The candidates for the default VIP, one from each private address range. The range that is least common in VPCs
 /// comes first.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
-pub(super) struct Completed {
-    pub setup: Setup,
+pub(super) struct CompletedSetup {
+    pub setup: ClusterSetup,
     /// `None` if nothing had to be looked up in AWS.
-    pub vpc: Option<Vpc>,
+    pub vpc: Option<DiscoveredVpc>,
     pub warnings: Vec<String>,
 }
 
-impl Setup {
+impl ClusterSetup {
     /// Merges `arguments` into this configuration. Queries EC2 if values are missing or have changed since the `last`
     /// run. Errors point into `file`, if there is one.
     pub(super) fn complete(
         mut self,
         last: Option<&Self>,
-        arguments: &Arguments,
-        file: Option<&Description>,
-    ) -> Result<Completed, Error> {
-        let locate = |fault: Fault| match file {
+        arguments: &InitArguments,
+        file: Option<&ClusterDescriptionFile>,
+    ) -> Result<CompletedSetup, CliError> {
+        let locate = |fault: ClusterDescriptionError| match file {
             Some(file) => file.locate(fault),
             None => fault.into_error(),
         };
@@ -54,7 +54,7 @@ impl Setup {
         for NewHost { name, address, is_witness } in new {
             let name = name.map_or_else(|| self.free_name(vpc.as_ref(), address), Ok)?;
             let (entry, only) = Default::default();
-            self.blueprint.hosts.push(Host { name, address, is_witness, entry, only });
+            self.blueprint.hosts.push(BlueprintHost { name, address, is_witness, entry, only });
         }
         if let Some(vpc) = &vpc {
             self.take_from(vpc, last)?;
@@ -83,7 +83,7 @@ impl Setup {
                     .to_owned(),
             );
         }
-        Ok(Completed { setup: self, vpc, warnings })
+        Ok(CompletedSetup { setup: self, vpc, warnings })
     }
 
     /// Adds the settings that only a new cluster gets. They are not vipd's defaults, because they need a permission that
@@ -95,7 +95,7 @@ impl Setup {
         }
     }
 
-    fn take_options(&mut self, arguments: &Arguments) {
+    fn take_options(&mut self, arguments: &InitArguments) {
         add(&mut self.blueprint.vips, &arguments.vips);
         add(&mut self.blueprint.elastic_ips, &arguments.elastic_ips);
         add(&mut self.blueprint.route_tables, &arguments.route_tables);
@@ -111,7 +111,7 @@ impl Setup {
         self.region = arguments.region.clone().or(self.region.take());
         self.profile = arguments.profile.clone().or(self.profile.take());
         if let Some(routing) = arguments.routing {
-            self.blueprint.is_zonal = routing == Routing::Zonal;
+            self.blueprint.is_zonal = routing == RoutingMode::Zonal;
         }
     }
 
@@ -136,10 +136,10 @@ impl Setup {
     }
 
     /// Returns true if the configuration or `arguments` contain a value that has to be looked up in AWS.
-    fn has_news_for_aws(&self, last: Option<&Self>, arguments: &Arguments) -> bool {
+    fn has_news_for_aws(&self, last: Option<&Self>, arguments: &InitArguments) -> bool {
         let Some(Self { blueprint: old, vpc, region, .. }) = last else { return true };
         let blueprint = &self.blueprint;
-        let is_known = |host: &Host| {
+        let is_known = |host: &BlueprintHost| {
             old.hosts.iter().any(|old| (old.address, old.is_witness) == (host.address, host.is_witness))
         };
         let are_all_known = blueprint.hosts.iter().all(is_known)
@@ -173,19 +173,23 @@ impl Setup {
 
     /// Updates the addresses of existing members from `arguments`. Returns the hosts in `arguments` that are not
     /// members yet.
-    fn take_hosts(&mut self, arguments: &Arguments) -> Result<Vec<NewHost>, Error> {
+    fn take_hosts(&mut self, arguments: &InitArguments) -> Result<Vec<NewHost>, CliError> {
         let proxies = arguments.hosts.iter().map(|host| (host, false));
         let mut new = Vec::new();
         for (HostArgument { name, place }, is_witness) in
             proxies.chain(arguments.witnesses.iter().map(|host| (host, true)))
         {
             let address = match place {
-                Place::Address(address) => *address,
-                Place::Instance(id) if arguments.offline => {
+                HostIdentifier::Address(address) => *address,
+                HostIdentifier::Instance(id) if arguments.offline => {
                     let cause = format!("--offline is set, so the address of {id} cannot be looked up");
-                    return Err(Error::new(Kind::Usage, cause, "name the host's private IPv4 address"));
+                    return Err(CliError::new(
+                        CliErrorKind::Usage,
+                        cause,
+                        "name the host's private IPv4 address",
+                    ));
                 }
-                Place::Instance(id) => discovery::address_of(id, &self.cli())?,
+                HostIdentifier::Instance(id) => discovery::address_of(id, &self.cli())?,
             };
             let hosts = &mut self.blueprint.hosts;
             let at = hosts.iter().position(|known| known.address == address);
@@ -199,7 +203,7 @@ impl Setup {
                 let cause =
                     format!("{address} conflicts with the {role} {} at {}", known.name, known.address);
                 let next = "to change or remove a member, edit group.toml in the directory";
-                return Err(Error::new(Kind::Refused, cause, next));
+                return Err(CliError::new(CliErrorKind::Refused, cause, next));
             }
             known.address = address;
         }
@@ -208,7 +212,7 @@ impl Setup {
 
     /// Generates an unused member name. The first host in eu-west-1a is named `az-a`, and the second `az-a-2`. If the
     /// zone is unknown, the names are `host-1`, `host-2` and so on.
-    fn free_name(&self, vpc: Option<&Vpc>, address: Ipv4Addr) -> Result<Name, Error> {
+    fn free_name(&self, vpc: Option<&DiscoveredVpc>, address: Ipv4Addr) -> Result<Name, CliError> {
         let letter = vpc.and_then(|vpc| vpc.zones.get(&address)?.chars().last());
         let candidates = (1..=self.blueprint.hosts.len() + 1).map(|number| match (letter, number) {
             (Some(letter), 1) => format!("az-{letter}"),
@@ -218,11 +222,15 @@ impl Setup {
         let free =
             candidates.filter_map(|name| name.parse().ok()).find(|name| self.blueprint.host(name).is_none());
         free.ok_or_else(|| {
-            Error::new(Kind::Usage, format!("{address} has no name"), format!("write NAME={address}"))
+            CliError::new(
+                CliErrorKind::Usage,
+                format!("{address} has no name"),
+                format!("write NAME={address}"),
+            )
         })
     }
 
-    fn take_from(&mut self, vpc: &Vpc, last: Option<&Self>) -> Result<(), Error> {
+    fn take_from(&mut self, vpc: &DiscoveredVpc, last: Option<&Self>) -> Result<(), CliError> {
         (self.vpc, self.region, self.account) =
             (Some(vpc.id.clone()), vpc.region.clone(), vpc.account.clone());
         self.host_account = vpc.host_account.clone().filter(|own| Some(own) != vpc.account.as_ref());
@@ -235,7 +243,7 @@ impl Setup {
             if !vpc.route_tables.is_empty() {
                 next += &format!(". The tables in use are {}", words(&vpc.route_tables));
             }
-            return Err(Error::new(Kind::Usage, cause, next));
+            return Err(CliError::new(CliErrorKind::Usage, cause, next));
         }
         // Propose tables and a VIP only the first time, so that a list stays empty if the user has emptied it.
         let is_first = last.is_none_or(|last| !last.has_overlay());
@@ -258,8 +266,8 @@ impl Setup {
                     "the VIP {} is inside the VPC's {cidr}, where EC2 allows no route for it",
                     vip.ip()
                 );
-                return Err(Error::new(
-                    Kind::Usage,
+                return Err(CliError::new(
+                    CliErrorKind::Usage,
                     cause,
                     "choose an address outside the VPC, or leave --vip out",
                 ));
@@ -268,7 +276,7 @@ impl Setup {
         Ok(())
     }
 
-    fn warnings_about(&self, vpc: &Vpc, last: Option<&Self>) -> Vec<String> {
+    fn warnings_about(&self, vpc: &DiscoveredVpc, last: Option<&Self>) -> Vec<String> {
         let is_routed = |vip: &&Vip| vpc.routed.iter().any(|net| net.contains(&vip.ip()));
         let routed = self.new_vips(last).filter(is_routed);
         let mut warnings: Vec<String> = routed
@@ -303,9 +311,9 @@ impl Setup {
         needs.into_iter().find_map(|(is_missing, names)| is_missing.then_some(names))
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), ClusterDescriptionError> {
         if !self.has_overlay() && self.clients.is_empty() && !self.ports.is_empty() {
-            return Err(Fault::new(
+            return Err(ClusterDescriptionError::new(
                 "setup.clients",
                 "--clients CIDR is missing, and vipctl opens no port to the internet by default",
                 "add --clients 0.0.0.0/0, or name your clients' networks",
@@ -316,10 +324,14 @@ impl Setup {
                 "setup.clients" => "add one of the two. Your clients are usually in the VPC's CIDR",
                 _ => "add one of the two. A cluster with only Elastic IPs has neither VIPs nor route tables",
             };
-            return Err(Fault::new(key, format!("{key} is empty, and {option} is missing"), next));
+            return Err(ClusterDescriptionError::new(
+                key,
+                format!("{key} is empty, and {option} is missing"),
+                next,
+            ));
         }
         if self.untracked && (self.blueprint.vips.is_empty() || self.ports.is_empty()) {
-            return Err(Fault::new(
+            return Err(ClusterDescriptionError::new(
                 "setup.untracked",
                 "setup.untracked opens the ports of a VIP, and the cluster has no VIP or no port",
                 "add --vip and --port, or do without untracked",
@@ -329,12 +341,12 @@ impl Setup {
         let configs = configs.collect::<Result<Vec<_>, _>>()?;
         let essence = |config: &Config| {
             let vip = &config.vip;
-            (vip.addresses.clone(), vip.routing, config.iam_policies(&Whereabouts::default()))
+            (vip.addresses.clone(), vip.routing, config.iam_policies(&ArnComponents::default()))
         };
         if configs.array_windows().any(|[one, next]| essence(one) != essence(next)) {
             let index =
                 self.blueprint.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
-            return Err(Fault::new(
+            return Err(ClusterDescriptionError::new(
                 &format!("members.{index}.only"),
                 "the members would differ in their VIPs, routing, route tables or permissions",
                 "move these keys from `only` to [vip] and [aws]",
@@ -344,9 +356,12 @@ impl Setup {
     }
 
     /// Returns the configuration of `host`. Fails if vipd could not start on that host with this configuration.
-    fn configuration(&self, host: &Host) -> Result<Config, Fault> {
+    fn configuration(&self, host: &BlueprintHost) -> Result<Config, ClusterDescriptionError> {
         let name = &host.name;
-        let config = self.blueprint.check(name).map_err(|error| Fault::of_configuration(name, &error))?;
+        let config = self
+            .blueprint
+            .check(name)
+            .map_err(|error| ClusterDescriptionError::of_configuration(name, &error))?;
         let is_others =
             |ip: IpAddr| self.blueprint.hosts.iter().any(|other| other.name != *name && other.address == ip);
         let listeners = [
@@ -357,8 +372,8 @@ impl Setup {
         for (key, address) in listeners {
             if let Some(address) = address.filter(|address| is_others(address.ip())) {
                 let why = format!("{name} would listen on {address}, which is another host's address");
-                let fault = Fault::new(key, why, "delete that line, or write 0.0.0.0");
-                return Err(Fault { member: Some(name.clone()), ..fault });
+                let fault = ClusterDescriptionError::new(key, why, "delete that line, or write 0.0.0.0");
+                return Err(ClusterDescriptionError { member: Some(name.clone()), ..fault });
             }
         }
         Ok(config)
@@ -366,7 +381,7 @@ impl Setup {
 
     /// Warns of settings that every member gets, although they can be right for only one host.
     fn settings_of_one_host(&self) -> Vec<String> {
-        let Blueprint { hosts, settings, .. } = &self.blueprint;
+        let ClusterBlueprint { hosts, settings, .. } = &self.blueprint;
         let names_host = |key: &&str| {
             let value = settings.get(key).map_or_default(toml_value);
             let mut addresses =
@@ -385,7 +400,7 @@ impl Setup {
     }
 }
 
-fn check_size(members: usize) -> Result<(), Fault> {
+fn check_size(members: usize) -> Result<(), ClusterDescriptionError> {
     let next = match members {
         0 | 1 => {
             "name the private addresses of three hosts, one in each zone. For an existing cluster, name its --dir"
@@ -399,7 +414,7 @@ fn check_size(members: usize) -> Result<(), Fault> {
     let why = format!(
         "a cluster needs three members, so that a majority survives the loss of one; this one has {members}"
     );
-    Err(Fault::new("members", why, next))
+    Err(ClusterDescriptionError::new("members", why, next))
 }
 
 /// Returns true if `ip` is outside the private ranges, and so may be in use on the internet.

@@ -7,22 +7,22 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use vipctl_common::error::{Error, Kind};
-use vipd_config::bundle::{Blueprint, Host};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
 use vipd_model::Name;
-use vipd_transport::tls::Role;
+use vipd_transport::tls::AccessRole;
 
 use super::added;
-use super::history::History;
-use super::pki::Pki;
-use crate::certs::record::Certificate;
+use super::history::InitHistory;
+use super::pki::ClusterPki;
+use crate::certs::record::IssuedCertificate;
 
 /// How many departures are kept. A cluster has far fewer members, so the oldest ones were removed long ago.
 const KEPT: usize = 100;
 
 /// The record that a host has left `group.toml`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Departure {
+pub(crate) struct HostDeparture {
     pub name: Name,
     pub address: Ipv4Addr,
     /// The member's certificates that were revoked by then.
@@ -31,33 +31,33 @@ pub(crate) struct Departure {
 
 /// What a run has done about the hosts that leave.
 #[derive(Default)]
-pub(super) struct Departures {
+pub(super) struct HostDepartures {
     /// The records of this run and of the earlier ones.
-    pub all: Vec<Departure>,
+    pub all: Vec<HostDeparture>,
     /// The members that leave in this run, each with the certificates that the run has revoked.
-    pub revoked: Vec<(Name, Vec<Certificate>)>,
+    pub revoked: Vec<(Name, Vec<IssuedCertificate>)>,
     pub warnings: Vec<String>,
 }
 
-impl Departures {
+impl HostDepartures {
     /// Revokes the certificates of each host that the last run had and `blueprint` lacks. Call this before the run issues
     /// any certificate, because a successor may have the same name. `dir` is quoted for a shell.
     pub(super) fn revoke(
-        pki: &mut Pki,
-        history: &History,
-        blueprint: &Blueprint,
+        pki: &mut ClusterPki,
+        history: &InitHistory,
+        blueprint: &ClusterBlueprint,
         dir: &str,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, CliError> {
         let Some(last) = &history.last else { return Ok(Self::default()) };
         let mut departures = Self { all: last.departures.clone().unwrap_or_default(), ..Self::default() };
         for host in &history.unrecorded_departures {
             departures.record(host, pki);
         }
-        for host @ Host { name, address, .. } in &last.setup.blueprint.hosts {
+        for host @ BlueprintHost { name, address, .. } in &last.setup.blueprint.hosts {
             if blueprint.host(name).is_some_and(|successor| !history.is_new(successor)) {
                 continue;
             }
-            if pki.latest(Role::Member, name).is_some() {
+            if pki.latest(AccessRole::Member, name).is_some() {
                 departures.revoked.push((name.clone(), pki.revoke(name)?));
             } else {
                 departures.warnings.push(format!(
@@ -70,27 +70,27 @@ impl Departures {
         Ok(departures)
     }
 
-    fn record(&mut self, host: &Host, pki: &Pki) {
+    fn record(&mut self, host: &BlueprintHost, pki: &ClusterPki) {
         let revoked =
-            pki.certificates(Role::Member, &host.name).into_iter().filter(|one| pki.is_revoked(one));
-        let serials = revoked.map(Certificate::serial_text).collect();
+            pki.certificates(AccessRole::Member, &host.name).into_iter().filter(|one| pki.is_revoked(one));
+        let serials = revoked.map(IssuedCertificate::serial_text).collect();
         self.all.retain(|old| (&old.name, old.address) != (&host.name, host.address));
-        self.all.push(Departure { name: host.name.clone(), address: host.address, serials });
+        self.all.push(HostDeparture { name: host.name.clone(), address: host.address, serials });
         self.all.drain(..self.all.len().saturating_sub(KEPT));
     }
 }
 
 /// Refuses a change that no running cluster can make, before a key is revoked for it. `apply` checks the same against
 /// the real members, because `init` does not know whether the last run has reached the hosts.
-pub(super) fn check(dir: &Path, history: &History, new: &Blueprint) -> Result<(), Error> {
+pub(super) fn check(dir: &Path, history: &InitHistory, new: &ClusterBlueprint) -> Result<(), CliError> {
     let Some(old) = history.last.as_ref().map(|last| &last.setup.blueprint) else { return Ok(()) };
     let refuse = |cause: String, next: String| {
         let otherwise = "If the hosts already run as group.toml says, or have never formed a cluster, delete state/ and any setup.json";
-        Err(Error::new(Kind::Refused, cause, format!("{next}. {otherwise}")))
+        Err(CliError::new(CliErrorKind::Refused, cause, format!("{next}. {otherwise}")))
     };
     // Several runs of `init` may come before one `apply.sh`, so a host has to be known to AWS too.
     let prepared = added::hosts(dir);
-    let stays = |host: &Host| {
+    let stays = |host: &BlueprintHost| {
         !host.is_witness
             && old.hosts.iter().any(|old| old.address == host.address)
             && (prepared.is_empty() || prepared.contains(&host.address))
@@ -115,7 +115,7 @@ pub(super) fn check(dir: &Path, history: &History, new: &Blueprint) -> Result<()
             format!("write port {port} in [[members]] again, or set up a new cluster"),
         );
     }
-    for Host { name, address, .. } in &old.hosts {
+    for BlueprintHost { name, address, .. } in &old.hosts {
         if let Some(heir) = new.hosts.iter().find(|host| host.address == *address && host.name != *name) {
             return refuse(
                 format!(

@@ -8,14 +8,17 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
-use vipd_config::bundle::{Host, PEER_PORT};
-use vipd_config::{ConfigError, Document, KeyChange, Mistake, Reason, Source, misplaced, toml_value};
-use vipd_model::{Name, Routing};
+use vipd_config::bundle::{BlueprintHost, PEER_PORT};
+use vipd_config::{
+    ConfigDocument, ConfigError, ConfigKeyChange, ConfigMistake, ConfigMistakeReason, TomlSource, misplaced,
+    toml_value,
+};
+use vipd_model::{Name, RoutingMode};
 
-use super::fault::Fault;
-use super::setup::Setup;
+use super::fault::ClusterDescriptionError;
+use super::setup::ClusterSetup;
 
 pub(super) const FILE: &str = "group.toml";
 
@@ -28,20 +31,20 @@ const HEADER: &str = "\
 # ports also sets health.service_ports.
 ";
 
-pub(super) struct Description {
+pub(super) struct ClusterDescriptionFile {
     path: PathBuf,
-    source: Source,
+    source: TomlSource,
     /// The parsed file, in a form that preserves the operator's comments and layout.
     text: DocumentMut,
-    document: Document,
+    document: ConfigDocument,
 }
 
-impl Description {
-    pub(super) fn read(dir: &Path) -> Result<Option<Self>, Error> {
+impl ClusterDescriptionFile {
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, CliError> {
         let path = dir.join(FILE);
         let unreadable = |why: &str| {
-            Error::new(
-                Kind::Usage,
+            CliError::new(
+                CliErrorKind::Usage,
                 format!("{}: {why}", path.display()),
                 "make the file readable, or correct it",
             )
@@ -52,11 +55,11 @@ impl Description {
         };
         let origin = path.display().to_string();
         let refused = |error: ConfigError| {
-            let next = error.mistakes().first().map_or("correct the file", Mistake::next_step);
-            Error::new(Kind::Usage, error.to_string(), next.replace("FILE", &shell_word(&origin)))
+            let next = error.mistakes().first().map_or("correct the file", ConfigMistake::next_step);
+            CliError::new(CliErrorKind::Usage, error.to_string(), next.replace("FILE", &shell_word(&origin)))
         };
-        let source = Source::decode(&bytes, &origin).map_err(refused)?;
-        let document = Document::parse(&bytes, &origin).map_err(refused)?;
+        let source = TomlSource::decode(&bytes, &origin).map_err(refused)?;
+        let document = ConfigDocument::parse(&bytes, &origin).map_err(refused)?;
         let text =
             source.text().parse().map_err(|error: toml_edit::TomlError| unreadable(error.message()))?;
         Ok(Some(Self { path, source, text, document }))
@@ -67,25 +70,28 @@ impl Description {
     }
 
     /// Returns `known`, overridden by the file's values. The values that were discovered in AWS are kept.
-    pub(super) fn setup(&self, known: &Setup) -> Result<Setup, Error> {
+    pub(super) fn setup(&self, known: &ClusterSetup) -> Result<ClusterSetup, CliError> {
         let setup = parse(self.document.clone(), known).map_err(|fault| self.locate(fault))?;
         // Report a mistyped key now. Otherwise the intended key would appear to be unset, and would get a default
         // value.
-        let is_typo = |mistake: &Mistake| {
-            matches!(mistake.reason(), Reason::UnknownKey { .. } | Reason::WrongType { .. })
+        let is_typo = |mistake: &ConfigMistake| {
+            matches!(
+                mistake.reason(),
+                ConfigMistakeReason::UnknownKey { .. } | ConfigMistakeReason::WrongType { .. }
+            )
         };
-        for Host { name, .. } in &setup.blueprint.hosts {
+        for BlueprintHost { name, .. } in &setup.blueprint.hosts {
             if let Some(error) =
                 setup.blueprint.check(name).err().filter(|error| error.mistakes().iter().any(is_typo))
             {
-                return Err(self.locate(Fault::of_configuration(name, &error)));
+                return Err(self.locate(ClusterDescriptionError::of_configuration(name, &error)));
             }
         }
         Ok(setup)
     }
 
     /// Returns the error for `fault`, with the line and the key of this file.
-    pub(super) fn locate(&self, fault: Fault) -> Error {
+    pub(super) fn locate(&self, fault: ClusterDescriptionError) -> CliError {
         let members = elements(self.document.get("members"));
         let has_name = |entry: &Value| {
             entry.get("name").and_then(Value::as_str) == fault.member.as_ref().map(Name::as_str)
@@ -99,31 +105,31 @@ impl Description {
         let key: Vec<&str> = fault.key.split('.').filter(|part| part.parse::<usize>().is_err()).collect();
         let key = Some(key.join(".")).filter(|key| !fault.why.contains(key)).map(|key| key + ": ");
         let cause = format!("{}{place}: {}{}", self.path.display(), key.unwrap_or_default(), fault.why);
-        Error::new(Kind::Usage, cause, fault.next)
+        CliError::new(CliErrorKind::Usage, cause, fault.next)
     }
 
     /// Returns the file's text, updated to match `setup`. `read` holds the values that were parsed from the file. Only
     /// changed values are rewritten.
-    pub(super) fn updated(mut self, read: &Setup, setup: &Setup) -> String {
+    pub(super) fn updated(mut self, read: &ClusterSetup, setup: &ClusterSetup) -> String {
         update(self.text.as_table_mut(), &document(read).0, &document(setup).0);
         self.text.to_string()
     }
 }
 
 /// Returns the text of a new `group.toml`.
-pub(super) fn text(setup: &Setup) -> String {
+pub(super) fn text(setup: &ClusterSetup) -> String {
     format!("{HEADER}\n{}", document(setup))
 }
 
 /// Returns the keys of `group.toml` that differ.
-pub(super) fn changes(old: &Setup, new: &Setup) -> Vec<KeyChange> {
+pub(super) fn changes(old: &ClusterSetup, new: &ClusterSetup) -> Vec<ConfigKeyChange> {
     document(old).changes_to(&document(new))
 }
 
 /// Converts `setup` to the keys and values of `group.toml`.
-fn document(setup: &Setup) -> Document {
+fn document(setup: &ClusterSetup) -> ConfigDocument {
     let blueprint = &setup.blueprint;
-    let entry = |host: &Host| {
+    let entry = |host: &BlueprintHost| {
         let mut entry = blueprint.entry(host);
         if !host.only.is_empty() {
             entry.set("only", host.only.0.clone());
@@ -154,31 +160,36 @@ fn document(setup: &Setup) -> Document {
     document
 }
 
-fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
-    let (mut rest, mut setup) = (Keys { document, prefix: String::new() }, known.clone());
+fn parse(document: ConfigDocument, known: &ClusterSetup) -> Result<ClusterSetup, ClusterDescriptionError> {
+    let (mut rest, mut setup) = (UnreadTomlKeys { document, prefix: String::new() }, known.clone());
     let blueprint = &mut setup.blueprint;
     if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != blueprint.cluster)
     {
         let why = format!("cluster has to be \"{}\", as in the certificates", blueprint.cluster);
-        return Err(Fault::new(
+        return Err(ClusterDescriptionError::new(
             "cluster",
             why,
             "write that name again; for a new cluster, name another --dir",
         ));
     }
     if rest.document.get("member").is_some() {
-        return Err(Fault::new(
+        return Err(ClusterDescriptionError::new(
             "member",
             "member differs from host to host, and vipctl sets it",
             "delete that line",
         ));
     }
-    let members = rest.take::<Vec<Document>>("members", r#"[{ name = "az-a", peer = "10.0.1.10:7400" }]"#)?;
-    let (hosts, ports): (Vec<Host>, Vec<u16>) =
+    let members =
+        rest.take::<Vec<ConfigDocument>>("members", r#"[{ name = "az-a", peer = "10.0.1.10:7400" }]"#)?;
+    let (hosts, ports): (Vec<BlueprintHost>, Vec<u16>) =
         members.into_iter().enumerate().map(host).collect::<Result<_, _>>()?;
     if let Some(index) = ports.iter().position(|port| Some(port) != ports.first()) {
         let key = format!("members.{index}.peer");
-        return Err(Fault::new(&key, "every peer needs the same port", "write the port of the first member"));
+        return Err(ClusterDescriptionError::new(
+            &key,
+            "every peer needs the same port",
+            "write the port of the first member",
+        ));
     }
     (blueprint.hosts, blueprint.peer_port) =
         (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
@@ -191,7 +202,7 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
     blueprint.elastic_ips = rest.take("vip.elastic_ips", r#"["eipalloc-0a1b2c3d"]"#)?;
     blueprint.route_tables = rest.take("aws.route_tables", r#"["rtb-0a1b2c3d"]"#)?;
     blueprint.is_zonal =
-        rest.checked("vip.routing", r#""zonal""#, super::arguments::routing)? == Some(Routing::Zonal);
+        rest.checked("vip.routing", r#""zonal""#, super::arguments::routing)? == Some(RoutingMode::Zonal);
     let ports: Vec<NonZeroU16> = rest.take("setup.ports", "[80, 443]")?;
     setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
     setup.clients = rest.take("setup.clients", r#"["10.0.0.0/16"]"#)?;
@@ -213,17 +224,17 @@ fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
             },
             |place| format!("move that line up: {place}"),
         );
-        return Err(Fault::new(&key, format!("unknown key {key}"), next));
+        return Err(ClusterDescriptionError::new(&key, format!("unknown key {key}"), next));
     }
     setup.blueprint.settings = rest.document;
     Ok(setup)
 }
 
 /// Parses a `[[members]]` entry. Returns the host and its peer port.
-fn host((index, document): (usize, Document)) -> Result<(Host, u16), Fault> {
+fn host((index, document): (usize, ConfigDocument)) -> Result<(BlueprintHost, u16), ClusterDescriptionError> {
     const NAME: &str = r#""az-a""#;
     const PEER: &str = r#""10.0.1.10:7400""#;
-    let mut entry = Keys { document, prefix: format!("members.{index}.") };
+    let mut entry = UnreadTomlKeys { document, prefix: format!("members.{index}.") };
     let name = entry.take::<Option<Name>>("name", NAME)?;
     let name = name.ok_or_else(|| entry.fault("name", "this member has none", NAME))?;
     let parse = |text: &str| {
@@ -233,19 +244,23 @@ fn host((index, document): (usize, Document)) -> Result<(Host, u16), Fault> {
     let peer = peer.ok_or_else(|| entry.fault("peer", &format!("{name} has none"), PEER))?;
     let is_witness = entry.take("witness", "true")?;
     let only = entry.take("only", r#"{ aws.eni = "eni-0a1b2c3d" }"#)?;
-    Ok((Host { name, address: *peer.ip(), is_witness, entry: entry.document, only }, peer.port()))
+    Ok((BlueprintHost { name, address: *peer.ip(), is_witness, entry: entry.document, only }, peer.port()))
 }
 
 /// The keys of a table that have not been read yet. Each method takes an `example` of a valid value, for its error.
-struct Keys {
-    document: Document,
+struct UnreadTomlKeys {
+    document: ConfigDocument,
     /// The table's own key, with a trailing dot.
     prefix: String,
 }
 
-impl Keys {
+impl UnreadTomlKeys {
     /// Removes a key and returns its value, or the default if it is missing.
-    fn take<T: DeserializeOwned + Default>(&mut self, key: &str, example: &str) -> Result<T, Fault> {
+    fn take<T: DeserializeOwned + Default>(
+        &mut self,
+        key: &str,
+        example: &str,
+    ) -> Result<T, ClusterDescriptionError> {
         let value = self.document.take(key).map(serde_json::from_value).transpose();
         value.map(Option::unwrap_or_default).map_err(|error| {
             let why = error.to_string().replace("a nonzero u16", "a port from 1 to 65535");
@@ -259,14 +274,18 @@ impl Keys {
         key: &str,
         example: &str,
         parse: impl Fn(&str) -> Result<T, E>,
-    ) -> Result<Option<T>, Fault> {
+    ) -> Result<Option<T>, ClusterDescriptionError> {
         let text = self.take::<Option<String>>(key, example)?;
         text.as_deref().map(parse).transpose().map_err(|why| self.fault(key, &why.to_string(), example))
     }
 
-    fn fault(&self, key: &str, why: &str, example: &str) -> Fault {
+    fn fault(&self, key: &str, why: &str, example: &str) -> ClusterDescriptionError {
         let name = key.rsplit('.').next().unwrap_or(key);
-        Fault::new(&format!("{}{key}", self.prefix), why, format!("write it as in {name} = {example}"))
+        ClusterDescriptionError::new(
+            &format!("{}{key}", self.prefix),
+            why,
+            format!("write it as in {name} = {example}"),
+        )
     }
 }
 

@@ -5,18 +5,18 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use vipctl_common::cluster_dir::has_run_in;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
-use vipd_config::bundle::{Blueprint, Bundle};
+use vipd_config::bundle::{ClusterBlueprint, InstallBundle};
 use vipd_model::Name;
-use vipd_transport::tls::Role;
+use vipd_transport::tls::AccessRole;
 
-use super::added::{self, Aws};
-use super::departures::Departure;
-use super::description::{self, Description};
-use super::history::Run;
-use super::pki::Pki;
-use super::setup::Setup;
+use super::added::{self, AwsProvisioningState};
+use super::departures::HostDeparture;
+use super::description::{self, ClusterDescriptionFile};
+use super::history::InitRunRecord;
+use super::pki::ClusterPki;
+use super::setup::ClusterSetup;
 use super::{files, keys, revisions, script};
 use crate::certs::files::{CA_CERT, CRL};
 
@@ -24,36 +24,36 @@ pub(crate) const APPLY_SCRIPT: &str = "apply.sh";
 pub(crate) const AWS_SCRIPT: &str = "aws.sh";
 
 /// A directory whose files all come from one complete run of `init`.
-pub(crate) struct Directory {
+pub(crate) struct ClusterDirectory {
     pub path: PathBuf,
-    run: Run,
-    pki: Pki,
-    bundles: BTreeMap<Name, Bundle>,
+    run: InitRunRecord,
+    pki: ClusterPki,
+    bundles: BTreeMap<Name, InstallBundle>,
 }
 
 /// A member's newest certificate.
 #[derive(Clone)]
-pub(crate) struct Newest {
+pub(crate) struct NewestCertificate {
     /// The start of its validity, in RFC 3339.
     pub from: String,
     /// The serial numbers of the earlier ones. They decide among the certificates of one second.
     pub replaces: Vec<String>,
 }
 
-impl Directory {
+impl ClusterDirectory {
     /// Fails if an edit, a revocation or a pull has changed the directory since the last `init`.
-    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, CliError> {
         let init = format!("run vipctl init --dir {}", shell_word(&dir.to_string_lossy()));
         let changed = |file: &str| {
             let cause =
                 format!("{} does not match the last complete run of vipctl init", dir.join(file).display());
-            Error::new(Kind::Usage, cause, &init)
+            CliError::new(CliErrorKind::Usage, cause, &init)
         };
-        let Some(run) = Run::read(dir)? else {
+        let Some(run) = InitRunRecord::read(dir)? else {
             let cause = format!("{} is not a directory of vipctl init", dir.display());
-            return Err(Error::new(Kind::Usage, cause, format!("name one with --dir, or {init}")));
+            return Err(CliError::new(CliErrorKind::Usage, cause, format!("name one with --dir, or {init}")));
         };
-        let listed = Description::read(dir)?.map(|file| file.setup(&run.setup)).transpose()?;
+        let listed = ClusterDescriptionFile::read(dir)?.map(|file| file.setup(&run.setup)).transpose()?;
         if listed.is_none_or(|listed| !description::changes(&run.setup, &listed).is_empty()) {
             return Err(changed(description::FILE));
         }
@@ -61,10 +61,10 @@ impl Directory {
             return Err(changed(AWS_SCRIPT));
         }
         let (ca, crl) = (files::pem(dir, CA_CERT)?, files::pem(dir, CRL)?);
-        let pki = Pki::open(dir, &run.setup.blueprint.cluster)?;
+        let pki = ClusterPki::open(dir, &run.setup.blueprint.cluster)?;
         let mut bundles = BTreeMap::new();
         for name in run.setup.blueprint.hosts.iter().map(|host| &host.name) {
-            let is_current = |bundle: &Bundle| {
+            let is_current = |bundle: &InstallBundle| {
                 (&bundle.blueprint, &bundle.ca, &bundle.crl) == (&run.setup.blueprint, &ca, &crl)
                     && bundle.revisions == revisions::read(dir)
                     && bundle.key.is_some() == keys::latest_from_bundle(&pki, name).is_some()
@@ -75,30 +75,32 @@ impl Directory {
         Ok(Self { path: dir.to_owned(), run, pki, bundles })
     }
 
-    pub(crate) fn blueprint(&self) -> &Blueprint {
+    pub(crate) fn blueprint(&self) -> &ClusterBlueprint {
         &self.run.setup.blueprint
     }
 
-    pub(crate) fn aws(&self) -> Aws {
+    pub(crate) fn aws(&self) -> AwsProvisioningState {
         added::read(&self.path, &self.run.setup)
     }
 
     /// Returns the earlier configurations that AWS may still serve.
-    fn earlier(&self) -> &[Setup] {
-        if self.aws() == Aws::Exact { &[] } else { &self.run.earlier }
+    fn earlier(&self) -> &[ClusterSetup] {
+        if self.aws() == AwsProvisioningState::Exact { &[] } else { &self.run.earlier }
     }
 
     pub(crate) fn has_former_needs(&self) -> bool {
         !self.earlier().is_empty()
     }
 
-    pub(crate) fn departures(&self) -> &[Departure] {
+    pub(crate) fn departures(&self) -> &[HostDeparture] {
         self.run.departures.as_deref().unwrap_or_default()
     }
 
     /// Returns the departures of an unfinished change. An older one's address may belong to another instance by now.
-    pub(crate) fn recent_departures(&self) -> Vec<Departure> {
-        let has = |blueprint: &Blueprint, address| blueprint.hosts.iter().any(|host| host.address == address);
+    pub(crate) fn recent_departures(&self) -> Vec<HostDeparture> {
+        let has = |blueprint: &ClusterBlueprint, address| {
+            blueprint.hosts.iter().any(|host| host.address == address)
+        };
         let mut recent = BTreeMap::new();
         for departure in self.departures().iter().filter(|one| !has(self.blueprint(), one.address)) {
             if self.earlier().iter().any(|setup| has(&setup.blueprint, departure.address)) {
@@ -112,13 +114,16 @@ impl Directory {
         self.pki.revoked_serials()
     }
 
-    pub(crate) fn newest_certificates(&self) -> BTreeMap<Name, Newest> {
+    pub(crate) fn newest_certificates(&self) -> BTreeMap<Name, NewestCertificate> {
         let mut all = BTreeMap::new();
         for name in self.bundles.keys() {
-            if let Some((newest, earlier)) = self.pki.certificates(Role::Member, name).split_last() {
+            if let Some((newest, earlier)) = self.pki.certificates(AccessRole::Member, name).split_last() {
                 let earlier = earlier.iter().filter(|one| one.lifetime.from <= newest.lifetime.from);
                 let replaces = earlier.map(|one| one.serial_text()).collect();
-                all.insert(name.clone(), Newest { from: newest.lifetime.from.rfc3339(), replaces });
+                all.insert(
+                    name.clone(),
+                    NewestCertificate { from: newest.lifetime.from.rfc3339(), replaces },
+                );
             }
         }
         all
@@ -138,8 +143,8 @@ impl Directory {
     }
 
     /// Does what `vipctl init --renew NAME` does to this directory.
-    pub(crate) fn renew(&mut self, name: &Name) -> Result<(), Error> {
-        let pair = self.pki.issue(Role::Member, name, &format!("{name} needs a key"))?;
+    pub(crate) fn renew(&mut self, name: &Name) -> Result<(), CliError> {
+        let pair = self.pki.issue(AccessRole::Member, name, &format!("{name} needs a key"))?;
         if let Some(bundle) = self.bundles.get_mut(name) {
             (bundle.cert, bundle.key) = (Some(pair.cert), Some(pair.key));
             bundle.joining_crl = self.pki.joining_list()?;
@@ -148,7 +153,7 @@ impl Directory {
         self.pki.write_record()
     }
 
-    pub(crate) fn record_certificates(&mut self) -> Result<(), Error> {
+    pub(crate) fn record_certificates(&mut self) -> Result<(), CliError> {
         self.pki.write_record()
     }
 
@@ -189,8 +194,8 @@ pub(super) fn has_ca(dir: &Path) -> bool {
     dir.join(CA_CERT).exists()
 }
 
-pub(super) fn read_bundle(dir: &Path, name: &Name) -> Option<Bundle> {
-    Bundle::read(&vipd_config::file::read(bundle_path(dir, name)).ok()?).ok()
+pub(super) fn read_bundle(dir: &Path, name: &Name) -> Option<InstallBundle> {
+    InstallBundle::read(&vipd_config::file::read(bundle_path(dir, name)).ok()?).ok()
 }
 
 pub(super) fn bundle_path(dir: &Path, name: &Name) -> PathBuf {

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::region_of_zone;
 use vipd_model::{AllocationId, RouteTableId, Vip};
 
-use super::rules::{GroupReference, SecurityGroup};
+use super::rules::{SecurityGroup, SecurityGroupReference};
 
 /// Without this option, EC2 hides the instances that services such as EKS and ECS manage. An AWS CLI from before April 2026
 /// refuses it by name.
@@ -20,13 +20,13 @@ const INCLUDE_MANAGED: &str = "--include-managed-resources";
 
 /// Optional overrides for the AWS CLI's default region and profile.
 #[derive(Clone)]
-pub(super) struct Cli {
+pub(super) struct AwsCli {
     pub region: Option<String>,
     pub profile: Option<String>,
 }
 
-pub(super) struct Vpc {
-    cli: Cli,
+pub(super) struct DiscoveredVpc {
+    cli: AwsCli,
     pub id: String,
     pub region: Option<String>,
     /// The AWS account that owns the route tables.
@@ -41,13 +41,13 @@ pub(super) struct Vpc {
     /// The destinations of all routes, excluding default routes.
     pub routed: Vec<IpNet>,
     /// The hosts' interfaces.
-    pub interfaces: Vec<Interface>,
-    tables: Vec<Table>,
+    pub interfaces: Vec<Ec2Interface>,
+    tables: Vec<Ec2RouteTable>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct ElasticIp {
+pub(super) struct Ec2ElasticIp {
     pub allocation_id: AllocationId,
     pub public_ip: Ipv4Addr,
     pub network_interface_id: Option<String>,
@@ -68,52 +68,52 @@ pub(super) struct Subnet {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Interface {
+pub(super) struct Ec2Interface {
     pub network_interface_id: String,
     /// The primary address. An interface in an IPv6-only subnet has none.
     pub private_ip_address: Option<Ipv4Addr>,
     /// The security groups. For a host, the one to which `aws.sh` adds its rules is sorted first.
     #[serde(default)]
-    pub groups: Vec<GroupReference>,
+    pub groups: Vec<SecurityGroupReference>,
     pub subnet_id: Option<String>,
     availability_zone: String,
     vpc_id: String,
     owner_id: Option<String>,
-    attachment: Option<Attachment>,
+    attachment: Option<EniAttachment>,
     /// Present if the primary address has a public one.
     association: Option<IgnoredAny>,
     #[serde(default)]
-    private_ip_addresses: Vec<PrivateIp>,
+    private_ip_addresses: Vec<EniPrivateIp>,
     #[serde(default)]
     ipv6_addresses: Vec<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Attachment {
+struct EniAttachment {
     instance_id: Option<String>,
     device_index: Option<u32>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct PrivateIp {
+struct EniPrivateIp {
     /// Present if a public address is associated with this private address.
     association: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Table {
+struct Ec2RouteTable {
     route_table_id: RouteTableId,
     owner_id: Option<String>,
-    routes: Vec<Route>,
-    associations: Vec<Association>,
+    routes: Vec<Ec2Route>,
+    associations: Vec<Ec2TableAssociation>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Route {
+struct Ec2Route {
     destination_cidr_block: Option<String>,
     destination_ipv6_cidr_block: Option<String>,
     network_interface_id: Option<String>,
@@ -122,7 +122,7 @@ struct Route {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Association {
+struct Ec2TableAssociation {
     gateway_id: Option<String>,
     subnet_id: Option<String>,
     #[serde(default)]
@@ -130,15 +130,15 @@ struct Association {
 }
 
 /// The primary address of an instance.
-pub(super) fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
+pub(super) fn address_of(instance: &str, cli: &AwsCli) -> Result<Ipv4Addr, CliError> {
     let filter = format!("Name=attachment.instance-id,Values={instance}");
-    let interfaces: Vec<Interface> = describe(cli, "network-interfaces", &[filter], "NetworkInterfaces")?;
+    let interfaces: Vec<Ec2Interface> = describe(cli, "network-interfaces", &[filter], "NetworkInterfaces")?;
     let is_primary =
-        |to: &Attachment| to.instance_id.as_deref() == Some(instance) && to.device_index == Some(0);
+        |to: &EniAttachment| to.instance_id.as_deref() == Some(instance) && to.device_index == Some(0);
     let primary = interfaces.iter().find(|interface| interface.attachment.as_ref().is_some_and(is_primary));
     primary.and_then(|interface| interface.private_ip_address).ok_or_else(|| {
-        Error::new(
-            Kind::Usage,
+        CliError::new(
+            CliErrorKind::Usage,
             format!("EC2 knows no instance {instance} with an IPv4 address"),
             "check the id, --profile and --region",
         )
@@ -146,7 +146,7 @@ pub(super) fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
 }
 
 /// A host to look for in EC2.
-pub(super) struct Sought {
+pub(super) struct HostLookup {
     pub address: Ipv4Addr,
     /// A witness may be outside the VPC.
     pub is_witness: bool,
@@ -155,21 +155,21 @@ pub(super) struct Sought {
 }
 
 /// Finds the VPC of these hosts.
-pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
+pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Result<DiscoveredVpc, CliError> {
     let addresses: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
-    let interfaces: Vec<Interface> = describe(cli, "network-interfaces", &filters, "NetworkInterfaces")?;
-    let exists = |host: &Sought| interfaces.iter().any(|one| one.has_primary(host.address));
+    let interfaces: Vec<Ec2Interface> = describe(cli, "network-interfaces", &filters, "NetworkInterfaces")?;
+    let exists = |host: &HostLookup| interfaces.iter().any(|one| one.has_primary(host.address));
     // If no host exists, the region or the account is probably wrong.
-    let is_gone = |host: &Sought| host.may_be_gone && !exists(host) && !interfaces.is_empty();
+    let is_gone = |host: &HostLookup| host.may_be_gone && !exists(host) && !interfaces.is_empty();
     let proxies: Vec<Ipv4Addr> =
         hosts.iter().filter(|host| !host.is_witness && !is_gone(host)).map(|host| host.address).collect();
     let id = common_vpc(&proxies, &interfaces)?.to_owned();
-    let tables: Vec<Table> =
+    let tables: Vec<Ec2RouteTable> =
         describe(cli, "route-tables", &[format!("Name=vpc-id,Values={id}")], "RouteTables")?;
 
-    let interfaces: Vec<Interface> = interfaces.into_iter().filter(|one| one.vpc_id == id).collect();
+    let interfaces: Vec<Ec2Interface> = interfaces.into_iter().filter(|one| one.vpc_id == id).collect();
     let of_proxy = interfaces.iter().find(|one| proxies.iter().any(|proxy| one.has_primary(*proxy)));
     let zones: BTreeMap<_, _> = interfaces
         .iter()
@@ -179,28 +179,29 @@ pub(super) fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
     // Skip route tables that are associated only with a gateway. Such tables do not accept a destination outside the
     // VPC, so they cannot hold a VIP's route.
-    let is_used =
-        |table: &&Table| table.associations.iter().any(|association| association.gateway_id.is_none());
+    let is_used = |table: &&Ec2RouteTable| {
+        table.associations.iter().any(|association| association.gateway_id.is_none())
+    };
     let region = zones.values().find_map(|zone| Some(region_of_zone(zone)?.to_owned()));
-    let cli = Cli { region: region.or_else(|| cli.region.clone()), ..cli.clone() };
-    Ok(Vpc {
+    let cli = AwsCli { region: region.or_else(|| cli.region.clone()), ..cli.clone() };
+    Ok(DiscoveredVpc {
         id,
         region: cli.region.clone(),
         cli,
         account: tables.iter().find_map(|table| table.owner_id.clone()),
         host_account: of_proxy.and_then(|interface| interface.owner_id.clone()),
         route_tables: tables.iter().filter(is_used).map(|table| table.route_table_id.clone()).collect(),
-        cidrs: Vec::from_iter(local.filter_map(Route::destination).collect::<BTreeSet<_>>()),
-        routed: routes().filter_map(Route::destination).filter(|net| net.prefix_len() > 1).collect(),
+        cidrs: Vec::from_iter(local.filter_map(Ec2Route::destination).collect::<BTreeSet<_>>()),
+        routed: routes().filter_map(Ec2Route::destination).filter(|net| net.prefix_len() > 1).collect(),
         interfaces,
         zones,
         tables,
     })
 }
 
-impl Vpc {
+impl DiscoveredVpc {
     /// The interface of the host with this primary address.
-    pub(super) fn interface(&self, address: Ipv4Addr) -> Option<&Interface> {
+    pub(super) fn interface(&self, address: Ipv4Addr) -> Option<&Ec2Interface> {
         self.interfaces.iter().find(|interface| interface.has_primary(address))
     }
 
@@ -225,7 +226,7 @@ impl Vpc {
     }
 
     /// Reads the security groups of the hosts' interfaces.
-    pub(super) fn security_groups(&self) -> Result<Vec<SecurityGroup>, Error> {
+    pub(super) fn security_groups(&self) -> Result<Vec<SecurityGroup>, CliError> {
         let groups = self.interfaces.iter().flat_map(|interface| &interface.groups);
         let ids: BTreeSet<&str> = groups.map(|group| group.group_id.as_str()).collect();
         if ids.is_empty() {
@@ -236,7 +237,7 @@ impl Vpc {
     }
 
     /// Reads all interfaces that have one of these security groups, also those of other instances than the hosts.
-    pub(super) fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Interface>, Error> {
+    pub(super) fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Ec2Interface>, CliError> {
         let filter = format!("Name=group-id,Values={}", Vec::from_iter(groups.iter().copied()).join(","));
         let list = |words: &[String]| describe(&self.cli, "network-interfaces", words, "NetworkInterfaces");
         match list(&[filter.clone(), INCLUDE_MANAGED.to_owned()]) {
@@ -246,22 +247,22 @@ impl Vpc {
     }
 
     /// Looks up `allocations` in EC2. Allocations that do not exist are omitted from the result.
-    pub(super) fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
+    pub(super) fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<Ec2ElasticIp>, CliError> {
         let ids: Vec<&str> = allocations.iter().map(AllocationId::as_str).collect();
         let filter = format!("Name=allocation-id,Values={}", ids.join(","));
         describe(&self.cli, "addresses", &[filter], "Addresses")
     }
 
-    pub(super) fn subnets(&self) -> Result<Vec<Subnet>, Error> {
+    pub(super) fn subnets(&self) -> Result<Vec<Subnet>, CliError> {
         describe(&self.cli, "subnets", &[format!("Name=vpc-id,Values={}", self.id)], "Subnets")
     }
 
     /// Returns the zones of each route table's subnets. A subnet without an explicit association uses the main table.
-    pub(super) fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
+    pub(super) fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, CliError> {
         let main = self.tables.iter().find(|table| table.associations.iter().any(|one| one.main));
         let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
         for Subnet { subnet_id, availability_zone, .. } in self.subnets()? {
-            let names_it = |table: &&Table| {
+            let names_it = |table: &&Ec2RouteTable| {
                 table.associations.iter().any(|one| one.subnet_id.as_ref() == Some(&subnet_id))
             };
             if let Some(table) = self.tables.iter().find(names_it).or(main) {
@@ -274,7 +275,7 @@ impl Vpc {
 
 /// Returns the VPC that contains all `addresses`. Fails unless exactly one VPC matches. Several can match, because the
 /// VPCs of an account often have the same CIDR.
-fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Interface]) -> Result<&'a str, Error> {
+fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Ec2Interface]) -> Result<&'a str, CliError> {
     let has = |vpc: &str, address| interfaces.iter().any(|one| one.vpc_id == vpc && one.has_primary(address));
     let vpcs: BTreeSet<&str> = interfaces.iter().map(|interface| interface.vpc_id.as_str()).collect();
     let fitting: Vec<&str> =
@@ -294,17 +295,17 @@ fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Interface]) -> Result
             (format!("these addresses exist in {}", several.join(" and ")), "name one: --vpc ID")
         }
     };
-    Err(Error::new(Kind::Usage, cause, next))
+    Err(CliError::new(CliErrorKind::Usage, cause, next))
 }
 
-impl Cli {
+impl AwsCli {
     pub(super) fn options(&self) -> Vec<String> {
         let options = [("--region", &self.region), ("--profile", &self.profile)].into_iter();
         options.filter_map(|(option, value)| Some([option.to_owned(), value.clone()?])).flatten().collect()
     }
 }
 
-impl Interface {
+impl Ec2Interface {
     pub(super) fn has_primary(&self, address: Ipv4Addr) -> bool {
         self.private_ip_address == Some(address)
     }
@@ -319,16 +320,21 @@ impl Interface {
     }
 }
 
-impl Route {
+impl Ec2Route {
     fn destination(&self) -> Option<IpNet> {
         self.destination_cidr_block.as_ref().or(self.destination_ipv6_cidr_block.as_ref())?.parse().ok()
     }
 }
 
-fn describe<T: DeserializeOwned>(cli: &Cli, what: &str, filters: &[String], query: &str) -> Result<T, Error> {
+fn describe<T: DeserializeOwned>(
+    cli: &AwsCli,
+    what: &str,
+    filters: &[String],
+    query: &str,
+) -> Result<T, CliError> {
     let failed = |why: String| {
         let next = "install the AWS CLI, log in, and check --profile and --region. Or name everything yourself: --offline, with --vip and --route-table or with --elastic-ip";
-        Error::new(Kind::Failed, format!("aws ec2 describe-{what} failed: {}", why.trim()), next)
+        CliError::new(CliErrorKind::Failed, format!("aws ec2 describe-{what} failed: {}", why.trim()), next)
     };
     let mut aws = Command::new("aws");
     aws.args(["ec2", &format!("describe-{what}"), "--output", "json", "--query", query, "--filters"])

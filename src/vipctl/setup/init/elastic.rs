@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
-use vipctl_common::error::{Error, Kind};
-use vipd_config::bundle::Blueprint;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_config::bundle::ClusterBlueprint;
 
 use super::cidr::Cidr;
-use super::discovery::{ElasticIp, Vpc};
-use super::setup::Setup;
+use super::discovery::{DiscoveredVpc, Ec2ElasticIp};
+use super::setup::ClusterSetup;
 
 /// Checks the cluster's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
 /// disrupt its current use, or if it cannot move to one of the hosts.
-pub(super) fn check(blueprint: &Blueprint, vpc: &Vpc) -> Result<Vec<String>, Error> {
+pub(super) fn check(blueprint: &ClusterBlueprint, vpc: &DiscoveredVpc) -> Result<Vec<String>, CliError> {
     if blueprint.elastic_ips.is_empty() {
         return Ok(Vec::new());
     }
@@ -19,8 +19,8 @@ pub(super) fn check(blueprint: &Blueprint, vpc: &Vpc) -> Result<Vec<String>, Err
     let mut warnings = Vec::new();
     for id in &blueprint.elastic_ips {
         let Some(ip) = found.iter().find(|ip| ip.allocation_id == *id) else {
-            return Err(Error::new(
-                Kind::Usage,
+            return Err(CliError::new(
+                CliErrorKind::Usage,
                 format!("the Elastic IP {id} does not exist in the hosts' region and account"),
                 "aws ec2 describe-addresses lists the allocations, and aws ec2 allocate-address makes one",
             ));
@@ -33,7 +33,7 @@ pub(super) fn check(blueprint: &Blueprint, vpc: &Vpc) -> Result<Vec<String>, Err
 
 /// Returns a warning if an HAProxy host is outside the Elastic IP's network border group. An Elastic IP can move only
 /// within its border group, which is either a region's Availability Zones or a set of Local Zones.
-fn out_of_reach(ip: &ElasticIp, blueprint: &Blueprint, vpc: &Vpc) -> Option<String> {
+fn out_of_reach(ip: &Ec2ElasticIp, blueprint: &ClusterBlueprint, vpc: &DiscoveredVpc) -> Option<String> {
     let border = ip.network_border_group.as_deref()?;
     let is_inside = |zone: &str| zone.strip_prefix(border).is_some_and(|letter| letter.len() <= 1);
     let mut proxies = blueprint.hosts.iter().filter(|host| !host.is_witness);
@@ -44,7 +44,7 @@ fn out_of_reach(ip: &ElasticIp, blueprint: &Blueprint, vpc: &Vpc) -> Option<Stri
     ))
 }
 
-fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
+fn in_use(ip: &Ec2ElasticIp, vpc: &DiscoveredVpc) -> Option<String> {
     let (id, public_ip, eni) =
         (&ip.allocation_id, ip.public_ip, ip.network_interface_id.as_ref().filter(|eni| !eni.is_empty())?);
     match vpc.host_with(eni) {
@@ -61,7 +61,7 @@ fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
 
 /// Returns a warning if `aws.sh` does not open the service ports to any public IPv4 network. Clients of an Elastic IP
 /// connect from public addresses.
-pub(super) fn closed_ports(setup: &Setup) -> Option<String> {
+pub(super) fn closed_ports(setup: &ClusterSetup) -> Option<String> {
     let is_public = |cidr: &Cidr| matches!(cidr.0.addr(), IpAddr::V4(ip) if !ip.is_private());
     let needs_rules = !setup.blueprint.elastic_ips.is_empty() && !setup.ports.is_empty();
     (needs_rules && !setup.clients.iter().any(is_public)).then(|| {

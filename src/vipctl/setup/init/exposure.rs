@@ -5,22 +5,22 @@
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
-use vipctl_common::error::Error;
+use vipctl_common::error::CliError;
 
-use super::discovery::{Interface, Subnet, Vpc};
-use super::setup::Setup;
+use super::discovery::{DiscoveredVpc, Ec2Interface, Subnet};
+use super::setup::ClusterSetup;
 
 /// Why the internet would reach an interface, for each IP version.
-pub(super) struct Exposure {
+pub(super) struct InternetExposure {
     ipv4: Vec<String>,
     ipv6: Vec<String>,
     /// Why the subnets could not be read. The lists then lack the addresses that a subnet would assign.
-    pub subnets_unread: Option<Error>,
+    pub subnets_unread: Option<CliError>,
 }
 
-impl Exposure {
+impl InternetExposure {
     /// Reads all interfaces in the security groups that `aws.sh` changes: the first group of each host.
-    pub(super) fn read(setup: &Setup, vpc: &Vpc) -> Result<Self, Error> {
+    pub(super) fn read(setup: &ClusterSetup, vpc: &DiscoveredVpc) -> Result<Self, CliError> {
         let hosts = setup.blueprint.hosts.iter().filter_map(|host| vpc.interface(host.address));
         let changed: BTreeSet<&str> =
             hosts.filter_map(|host| Some(host.groups.first()?.group_id.as_str())).collect();
@@ -29,12 +29,12 @@ impl Exposure {
             Ok(subnets) => (subnets, None),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let name = |interface: &Interface| {
+        let name = |interface: &Ec2Interface| {
             let host = setup.blueprint.hosts.iter().find(|host| interface.has_primary(host.address));
             host.map_or_else(|| interface.network_interface_id.clone(), |host| host.name.to_string())
         };
-        let reasons = |kind: &str, has: fn(&Interface) -> bool, assigns: fn(&Subnet) -> bool| {
-            let reason = |interface: &Interface| {
+        let reasons = |kind: &str, has: fn(&Ec2Interface) -> bool, assigns: fn(&Subnet) -> bool| {
+            let reason = |interface: &Ec2Interface| {
                 if has(interface) {
                     return Some(format!("{} has {kind}", name(interface)));
                 }
@@ -46,13 +46,15 @@ impl Exposure {
             };
             interfaces.iter().filter_map(reason).collect::<Vec<_>>()
         };
-        let mut ipv4 =
-            reasons("a public address", Interface::has_public_ipv4, |subnet| subnet.map_public_ip_on_launch);
+        let mut ipv4 = reasons("a public address", Ec2Interface::has_public_ipv4, |subnet| {
+            subnet.map_public_ip_on_launch
+        });
         if !setup.blueprint.elastic_ips.is_empty() {
             ipv4.push("the members get Elastic IPs".to_owned());
         }
-        let ipv6 =
-            reasons("an IPv6 address", Interface::has_ipv6, |subnet| subnet.assign_ipv6_address_on_creation);
+        let ipv6 = reasons("an IPv6 address", Ec2Interface::has_ipv6, |subnet| {
+            subnet.assign_ipv6_address_on_creation
+        });
         Ok(Self { ipv4, ipv6, subnets_unread })
     }
 

@@ -1,10 +1,10 @@
 //! A mistake in the description of a cluster, before it is known where the operator has made it.
 
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::ConfigError;
 use vipd_model::Name;
 
-pub(super) struct Fault {
+pub(super) struct ClusterDescriptionError {
     /// The key in `group.toml`, such as `members.1.peer`. Empty if no single key is to blame.
     pub key: String,
     /// The member whose configuration has the mistake. Its `only` table may have the key.
@@ -13,7 +13,7 @@ pub(super) struct Fault {
     pub next: String,
 }
 
-impl Fault {
+impl ClusterDescriptionError {
     pub(super) fn new(key: &str, why: impl Into<String>, next: impl Into<String>) -> Self {
         Self { key: key.to_owned(), member: None, why: why.into(), next: next.into() }
     }
@@ -33,8 +33,8 @@ impl Fault {
     }
 
     /// The error for a mistake that is not in `group.toml`, because it comes from the arguments.
-    pub(super) fn into_error(self) -> Error {
+    pub(super) fn into_error(self) -> CliError {
         let whose = self.member.map(|name| format!("vipd would refuse the configuration of {name}: "));
-        Error::new(Kind::Usage, whose.unwrap_or_default() + &self.why, self.next)
+        CliError::new(CliErrorKind::Usage, whose.unwrap_or_default() + &self.why, self.next)
     }
 }

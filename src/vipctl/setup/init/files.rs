@@ -13,16 +13,16 @@
 use std::path::Path;
 
 use vipctl_common::cluster_dir::has_run_in;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::replace;
 use vipctl_common::shell::shell_word;
-use vipd_config::bundle::{Blueprint, Bundle};
+use vipd_config::bundle::{ClusterBlueprint, InstallBundle};
 use vipd_model::Name;
 
 use super::directory::{APPLY_SCRIPT, AWS_SCRIPT, bundle_path, has_ca, read_bundle};
-use super::history::Run;
-use super::keys::Keys;
-use super::pki::Pki;
+use super::history::InitRunRecord;
+use super::keys::ProvisionedKeys;
+use super::pki::ClusterPki;
 use super::{description, script};
 use crate::certs::ca::{self, CaCertificate};
 use crate::certs::files::{CA_CERT, CRL, add_lines, ignore_secrets, make_dir};
@@ -31,23 +31,23 @@ use crate::certs::init;
 pub(super) const DEFAULT_CLUSTER: &str = "edge";
 
 /// Returns the cluster's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
-pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, CliError> {
     if has_ca(dir) {
         return CaCertificate::read(dir)?.cluster_of(dir, asked);
     }
     if has_run_in(dir) {
         let cause = format!("{} has a cluster, but not its CA", dir.display());
-        return Err(Error::new(
-            Kind::Refused,
+        return Err(CliError::new(
+            CliErrorKind::Refused,
             cause,
             "put ca.pem back; for a new cluster, name another --dir",
         ));
     }
-    asked.map_or(DEFAULT_CLUSTER, Name::as_str).parse().map_err(Error::bug)
+    asked.map_or(DEFAULT_CLUSTER, Name::as_str).parse().map_err(CliError::bug)
 }
 
 /// Returns the CA in `dir`. Creates the CA if it is missing. `description` is the text of `group.toml`.
-pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<Pki, Error> {
+pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<ClusterPki, CliError> {
     make_dir(dir)?;
     // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
     ignore_secrets(dir)?;
@@ -61,11 +61,11 @@ pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<Pki, 
         write_description(dir, description)?;
         init::create(dir, cluster, init::CA_DAYS)?;
     }
-    Pki::open(dir, cluster)
+    ClusterPki::open(dir, cluster)
 }
 
 /// Writes `text` to `group.toml`, unless the file has it already.
-pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), Error> {
+pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), CliError> {
     // Resolve symlinks first. `group.toml` may be a link into a repository, and must not be replaced by a regular file.
     let path = dir.join(description::FILE);
     let path = path.canonicalize().unwrap_or(path);
@@ -77,18 +77,18 @@ pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), Error> {
 
 /// Writes a bundle for each host, and deletes those of former hosts. `first` is the oldest known configuration.
 pub(super) fn write_bundles(
-    pki: &Pki,
-    run: &Run,
-    keys: &Keys,
-    first: Option<&Blueprint>,
+    pki: &ClusterPki,
+    run: &InitRunRecord,
+    keys: &ProvisionedKeys,
+    first: Option<&ClusterBlueprint>,
     revisions: &[u32],
-) -> Result<(), Error> {
+) -> Result<(), CliError> {
     let (dir, blueprint) = (&pki.dir, &run.setup.blueprint);
     let (ca, crl) = (pem(dir, CA_CERT)?, pem(dir, CRL)?);
     let first = first.filter(|first| *first != blueprint);
     for host in &blueprint.hosts {
         let pair = keys.bundled.get(&host.name);
-        let bundle = Bundle {
+        let bundle = InstallBundle {
             member: host.name.clone(),
             blueprint: blueprint.clone(),
             earlier: first.filter(|first| first.host(&host.name).is_some()).cloned(),
@@ -109,24 +109,24 @@ pub(super) fn write_bundles(
     Ok(())
 }
 
-pub(super) fn write_bundle(dir: &Path, bundle: &Bundle) -> Result<(), Error> {
-    replace(&bundle_path(dir, &bundle.member), bundle.write().map_err(Error::bug)?.as_bytes(), 0o600, None)
+pub(super) fn write_bundle(dir: &Path, bundle: &InstallBundle) -> Result<(), CliError> {
+    replace(&bundle_path(dir, &bundle.member), bundle.write().map_err(CliError::bug)?.as_bytes(), 0o600, None)
 }
 
 /// Reads a PEM file of `dir`. The hosts compare bytes, so the line ends must not depend on the checkout.
-pub(super) fn pem(dir: &Path, file: &str) -> Result<String, Error> {
+pub(super) fn pem(dir: &Path, file: &str) -> Result<String, CliError> {
     Ok(vipd_config::file::decode(&ca::read(&dir.join(file))?).replace('\r', ""))
 }
 
 /// Without `ca.key`, a new host starts with the list that it got together with its key.
-fn joining_list(pki: &Pki, name: &Name, crl: &str) -> Result<Option<String>, Error> {
+fn joining_list(pki: &ClusterPki, name: &Name, crl: &str) -> Result<Option<String>, CliError> {
     if pki.can_sign() {
         return pki.joining_list();
     }
     Ok(read_bundle(&pki.dir, name).map(|old| old.joining_crl.unwrap_or(old.crl)).filter(|list| list != crl))
 }
 
-pub(super) fn write_scripts(dir: &Path, run: &Run, owner: Option<&Name>) -> Result<(), Error> {
+pub(super) fn write_scripts(dir: &Path, run: &InitRunRecord, owner: Option<&Name>) -> Result<(), CliError> {
     let own = std::env::current_exe().unwrap_or_default();
     let apply = format!(
         "#!/bin/sh\n\

@@ -9,11 +9,11 @@ use std::path::Path;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use vipctl_common::render::words;
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 
-use super::discovery::{Interface, Vpc};
-use super::rules::{SecurityGroup, Source};
-use super::setup::Setup;
+use super::discovery::{DiscoveredVpc, Ec2Interface};
+use super::rules::{IngressSource, SecurityGroup};
+use super::setup::ClusterSetup;
 
 const LOOPBACK: [IpNet; 2] = [
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8)),
@@ -27,16 +27,16 @@ const ALL_IPV6: &str = "2000::/3 fc00::/7";
 const PATTERNS_PER_LINE: usize = 32;
 
 #[derive(Default)]
-pub(super) struct Filter {
+pub(super) struct HaproxyClientFilter {
     /// One rule for each set of ports that have the same clients.
     pub lines: Vec<String>,
     /// The present clients that `lines` cannot list.
     pub warnings: Vec<String>,
 }
 
-impl Filter {
+impl HaproxyClientFilter {
     /// Reads the security groups, if `setup` opens a port. `dir` is the cluster's directory.
-    pub(super) fn read(setup: &Setup, vpc: &Vpc, dir: &Path) -> Self {
+    pub(super) fn read(setup: &ClusterSetup, vpc: &DiscoveredVpc, dir: &Path) -> Self {
         let mut filter = Self::default();
         if setup.opened().is_empty() {
             return filter;
@@ -50,7 +50,7 @@ impl Filter {
         });
         let listed = groups_within(&own_networks(setup), group_ids(setup.blueprint.hosts.iter(), vpc), vpc);
         let added = vipd_config::file::read_to_string(dir.join(super::added::FILE)).unwrap_or_default();
-        let mut ports_by_sources = BTreeMap::<BTreeSet<Source>, Vec<u16>>::new();
+        let mut ports_by_sources = BTreeMap::<BTreeSet<IngressSource>, Vec<u16>>::new();
         for port in &setup.ports {
             let sources = groups.iter().flat_map(|group| group.sources(*port, &added));
             let sources = sources.filter(|source| !listed.contains(source));
@@ -63,9 +63,10 @@ impl Filter {
     }
 
     /// Adds the rule for `ports`, to which the security groups admit `sources`.
-    fn add(&mut self, setup: &Setup, ports: &str, sources: &BTreeSet<Source>) {
+    fn add(&mut self, setup: &ClusterSetup, ports: &str, sources: &BTreeSet<IngressSource>) {
         let mut networks = own_networks(setup);
-        if setup.opened().into_iter().all(|everywhere| sources.contains(&Source::Network(everywhere))) {
+        if setup.opened().into_iter().all(|everywhere| sources.contains(&IngressSource::Network(everywhere)))
+        {
             self.warnings.push(format!(
                 "haproxy.cfg gets no filter for port {ports}, because any address may be a client: a rule that aws.sh did \
                  not add admits everybody to at least one host. If you write a filter, admit at least {}",
@@ -76,8 +77,8 @@ impl Filter {
         let mut references = Vec::new();
         for source in sources {
             match source {
-                Source::Network(network) => networks.push(*network),
-                Source::Group(id) | Source::PrefixList(id) => references.push(id),
+                IngressSource::Network(network) => networks.push(*network),
+                IngressSource::Group(id) | IngressSource::PrefixList(id) => references.push(id),
             }
         }
         self.lines.extend(reject(ports, &patterns(&networks)));
@@ -104,8 +105,12 @@ fn reject(ports: &str, patterns: &[String]) -> Vec<String> {
 }
 
 /// Those groups of `ids` whose interfaces all have their primary address in `networks`. A rule for such a group adds no client.
-fn groups_within(networks: &[IpNet], mut ids: BTreeSet<&str>, vpc: &Vpc) -> BTreeSet<Source> {
-    let is_within = |interface: &Interface| {
+fn groups_within(
+    networks: &[IpNet],
+    mut ids: BTreeSet<&str>,
+    vpc: &DiscoveredVpc,
+) -> BTreeSet<IngressSource> {
+    let is_within = |interface: &Ec2Interface| {
         let address = interface.private_ip_address.map(IpAddr::V4);
         address.is_some_and(|address| networks.iter().any(|network| network.contains(&address)))
     };
@@ -113,25 +118,28 @@ fn groups_within(networks: &[IpNet], mut ids: BTreeSet<&str>, vpc: &Vpc) -> BTre
     for group in interfaces.iter().filter(|one| !is_within(one)).flat_map(|one| &one.groups) {
         ids.remove(group.group_id.as_str());
     }
-    ids.into_iter().map(|id| Source::Group(id.to_owned())).collect()
+    ids.into_iter().map(|id| IngressSource::Group(id.to_owned())).collect()
 }
 
 /// The security groups of the hosts with HAProxy.
-fn server_groups(setup: &Setup, vpc: &Vpc) -> Result<Vec<SecurityGroup>, String> {
+fn server_groups(setup: &ClusterSetup, vpc: &DiscoveredVpc) -> Result<Vec<SecurityGroup>, String> {
     let ids = group_ids(setup.blueprint.hosts.iter().filter(|host| !host.is_witness), vpc);
     let mut groups = vpc.security_groups().map_err(|error| error.to_string())?;
     groups.retain(|group| ids.contains(group.group_id.as_str()));
     Ok(groups)
 }
 
-fn group_ids<'a>(hosts: impl Iterator<Item = &'a Host>, vpc: &'a Vpc) -> BTreeSet<&'a str> {
+fn group_ids<'a>(
+    hosts: impl Iterator<Item = &'a BlueprintHost>,
+    vpc: &'a DiscoveredVpc,
+) -> BTreeSet<&'a str> {
     let references = hosts.filter_map(|host| vpc.interface(host.address)).flat_map(|one| &one.groups);
     references.map(|group| group.group_id.as_str()).collect()
 }
 
 /// The declared clients, the members, which probe each other, and the host itself. A host's connection to a VIP that it
 /// holds comes from that VIP.
-fn own_networks(setup: &Setup) -> Vec<IpNet> {
+fn own_networks(setup: &ClusterSetup) -> Vec<IpNet> {
     let members = setup.blueprint.hosts.iter().map(|host| IpAddr::V4(host.address));
     let hosts = members.chain(setup.blueprint.vips.iter().map(|vip| vip.ip())).map(IpNet::from);
     setup.clients.iter().map(|cidr| cidr.0).chain(hosts).chain(LOOPBACK).collect()

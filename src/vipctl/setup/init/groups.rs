@@ -14,10 +14,10 @@ use serde::Serialize;
 use vipctl_common::shell::shell_word;
 use vipd_model::Name;
 
-use super::discovery::{Interface, Vpc};
-use super::exposure::Exposure;
-use super::rules::{self, Allowed, Protocol, SecurityGroup};
-use super::setup::Setup;
+use super::discovery::{DiscoveredVpc, Ec2Interface};
+use super::exposure::InternetExposure;
+use super::rules::{self, AllowedTraffic, SecurityGroup, TransportProtocol};
+use super::setup::ClusterSetup;
 
 const ALL_PORTS: RangeInclusive<u16> = 0..=u16::MAX;
 
@@ -28,45 +28,53 @@ const RISK: &str = "so open connections probably hang when the VIP moves. Test a
                     docs/REQUIREMENTS.md, \"Security groups\"";
 
 #[derive(Serialize)]
-pub(super) struct Review {
+pub(super) struct SecurityGroupReview {
     /// Whether the security groups track client connections. `None` if their rules or the service ports are unknown.
     pub tracks_clients: Option<bool>,
     /// Whether the outbound rules allow forwarding. `None` if the rules are unknown.
     pub allows_forwarding: Option<bool>,
-    pub offer: Option<Offer>,
+    pub offer: Option<ConnectionTrackingAdvice>,
     #[serde(skip)]
     pub warnings: Vec<String>,
 }
 
 /// Suggested commands with which the operator can turn off connection tracking.
 #[derive(Serialize)]
-pub(super) struct Offer {
+pub(super) struct ConnectionTrackingAdvice {
     /// A warning about the network access that `commands` would allow.
     pub caution: String,
     pub commands: Vec<String>,
 }
 
 /// A host with HAProxy, and its security groups.
-struct Proxy<'a> {
+struct HaproxyHost<'a> {
     name: &'a Name,
     address: Ipv4Addr,
-    interface: &'a Interface,
+    interface: &'a Ec2Interface,
     groups: Vec<&'a SecurityGroup>,
 }
 
 /// Fetches and evaluates the security groups. If the VPC was not looked up, `vpc` is an `Err` with the reason. `init`
 /// is the command line for rerunning `vipctl init` on this group.
-pub(super) fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
+pub(super) fn review(
+    setup: &ClusterSetup,
+    vpc: Result<&DiscoveredVpc, String>,
+    init: &str,
+) -> SecurityGroupReview {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
         let proxies = proxies(setup, vpc, &groups)?;
-        let exposure = Exposure::read(setup, vpc).map_err(|error| error.to_string())?;
+        let exposure = InternetExposure::read(setup, vpc).map_err(|error| error.to_string())?;
         Ok(judge(setup, &proxies, &exposure, init))
     });
     read.unwrap_or_else(|why| without_rules(setup, &why, init))
 }
 
-fn proxies<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Result<Vec<Proxy<'a>>, String> {
+fn proxies<'a>(
+    setup: &'a ClusterSetup,
+    vpc: &'a DiscoveredVpc,
+    all: &'a [SecurityGroup],
+) -> Result<Vec<HaproxyHost<'a>>, String> {
     let mut proxies = Vec::new();
     for host in setup.blueprint.hosts.iter().filter(|host| !host.is_witness) {
         let unknown = || format!("EC2 does not show those of {}", host.name);
@@ -75,12 +83,17 @@ fn proxies<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Resu
         let groups =
             interface.groups.iter().map(|own| all.iter().find(|group| group.group_id == own.group_id));
         let groups = groups.collect::<Option<_>>().ok_or_else(unknown)?;
-        proxies.push(Proxy { name: &host.name, address: host.address, interface, groups });
+        proxies.push(HaproxyHost { name: &host.name, address: host.address, interface, groups });
     }
     Ok(proxies)
 }
 
-fn judge(setup: &Setup, proxies: &[Proxy<'_>], exposure: &Exposure, init: &str) -> Review {
+fn judge(
+    setup: &ClusterSetup,
+    proxies: &[HaproxyHost<'_>],
+    exposure: &InternetExposure,
+    init: &str,
+) -> SecurityGroupReview {
     let mut warnings = Vec::new();
     let (mut tracking, mut closed_inbound, mut closed_outbound) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -90,7 +103,7 @@ fn judge(setup: &Setup, proxies: &[Proxy<'_>], exposure: &Exposure, init: &str) 
                 tracking.insert(proxy.name);
                 closed_inbound.insert(everywhere);
             }
-            if !proxy.outbound(Protocol::Tcp, ALL_PORTS).names(everywhere) {
+            if !proxy.outbound(TransportProtocol::Tcp, ALL_PORTS).names(everywhere) {
                 tracking.insert(proxy.name);
                 closed_outbound.extend(proxy.groups.first().map(|group| (&group.group_id, everywhere)));
             }
@@ -116,7 +129,10 @@ fn judge(setup: &Setup, proxies: &[Proxy<'_>], exposure: &Exposure, init: &str) 
             let outbound =
                 closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
             let caution = caution(inbound.is_some(), !closed_outbound.is_empty());
-            offer = Some(Offer { caution, commands: inbound.into_iter().chain(outbound).collect() });
+            offer = Some(ConnectionTrackingAdvice {
+                caution,
+                commands: inbound.into_iter().chain(outbound).collect(),
+            });
         } else {
             warnings.push(format!("ending the tracking would let the internet in: {}", exposed.join("; ")));
         }
@@ -124,31 +140,33 @@ fn judge(setup: &Setup, proxies: &[Proxy<'_>], exposure: &Exposure, init: &str) 
     let obstacles = forwarding_obstacles(setup, proxies);
     let allows_forwarding = Some(obstacles.is_empty());
     warnings.extend(obstacles);
-    Review { tracks_clients, allows_forwarding, offer, warnings }
+    SecurityGroupReview { tracks_clients, allows_forwarding, offer, warnings }
 }
 
 /// The fallback for when the security groups could not be read. It evaluates only the rules that `aws.sh` adds.
-fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
+fn without_rules(setup: &ClusterSetup, why: &str, init: &str) -> SecurityGroupReview {
     let closed = &setup.everywhere() - &setup.admitted();
     let warning = format!(
         "the security groups were not read: {why}. Check that their outbound rules allow all traffic, or forwarding may \
          fail. The groups {} track the clients' connections, {RISK}",
         if closed.is_empty() { "may" } else { "probably" }
     );
-    let offer = (!closed.is_empty() && !setup.ports.is_empty())
-        .then(|| Offer { caution: caution(true, false), commands: vec![format!("{init} --untracked")] });
-    Review { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
+    let offer = (!closed.is_empty() && !setup.ports.is_empty()).then(|| ConnectionTrackingAdvice {
+        caution: caution(true, false),
+        commands: vec![format!("{init} --untracked")],
+    });
+    SecurityGroupReview { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
 }
 
 /// Returns a warning for each kind of forwarded traffic that is blocked by the outbound rules.
-fn forwarding_obstacles(setup: &Setup, proxies: &[Proxy<'_>]) -> Vec<String> {
+fn forwarding_obstacles(setup: &ClusterSetup, proxies: &[HaproxyHost<'_>]) -> Vec<String> {
     let families = setup.everywhere();
     let clients = setup.clients.iter().map(|cidr| cidr.0);
     let clients: Vec<IpNet> = clients.filter(|net| families.iter().any(|all| all.contains(net))).collect();
     let (mut silent, mut unanswered, mut without_tunnel) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for proxy in proxies {
-        let responses = proxy.outbound(Protocol::Tcp, CLIENT_PORTS);
+        let responses = proxy.outbound(TransportProtocol::Tcp, CLIENT_PORTS);
         for client in clients.iter().filter(|client| !responses.covers(**client)) {
             silent.insert(proxy.name);
             unanswered.insert(client);
@@ -178,28 +196,28 @@ fn forwarding_obstacles(setup: &Setup, proxies: &[Proxy<'_>]) -> Vec<String> {
     warnings
 }
 
-impl Proxy<'_> {
+impl HaproxyHost<'_> {
     /// Returns true if all service ports will be open to `everywhere`, which is `0.0.0.0/0` or `::/0`. Considers both
     /// the existing rules and the rules that `aws.sh` adds.
-    fn admits_everywhere(&self, setup: &Setup, everywhere: IpNet) -> bool {
+    fn admits_everywhere(&self, setup: &ClusterSetup, everywhere: IpNet) -> bool {
         let is_open = |port: &u16| {
             let rules = self.groups.iter().flat_map(|group| &group.inbound);
-            Allowed::by(rules, Protocol::Tcp, *port..=*port).names(everywhere)
+            AllowedTraffic::by(rules, TransportProtocol::Tcp, *port..=*port).names(everywhere)
         };
         setup.admitted().contains(&everywhere) || setup.ports.iter().all(is_open)
     }
 
-    fn outbound(&self, protocol: Protocol, ports: RangeInclusive<u16>) -> Allowed<'_> {
-        Allowed::by(self.groups.iter().flat_map(|group| &group.outbound), protocol, ports)
+    fn outbound(&self, protocol: TransportProtocol, ports: RangeInclusive<u16>) -> AllowedTraffic<'_> {
+        AllowedTraffic::by(self.groups.iter().flat_map(|group| &group.outbound), protocol, ports)
     }
 
     fn has_tunnel_to(&self, other: &Self, port: u16) -> bool {
-        let allowed = self.outbound(Protocol::Udp, port..=port);
+        let allowed = self.outbound(TransportProtocol::Udp, port..=port);
         allowed.includes_host(other.address.into(), &other.interface.groups)
     }
 }
 
-fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
+fn open_outbound(setup: &ClusterSetup, group: &str, everywhere: IpNet) -> String {
     let ranges = rules::ranges(everywhere);
     let options = setup.cli().options();
     format!(

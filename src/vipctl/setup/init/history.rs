@@ -7,15 +7,15 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vipctl_common::cluster_dir::LAST;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::json;
 use vipctl_common::new_file::replace;
-use vipd_config::bundle::{Blueprint, Host};
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
 use vipd_model::Name;
 
-use super::added::{self, Aws};
-use super::departures::Departure;
-use super::setup::{Setup, add};
+use super::added::{self, AwsProvisioningState};
+use super::departures::HostDeparture;
+use super::setup::{ClusterSetup, add};
 use super::{directory, script, takeover};
 use crate::certs::files::{CRL, make_dir};
 
@@ -23,51 +23,51 @@ const FIRST: &str = "state/first.json";
 
 /// The record of one `init` run, including the configuration that it wrote to the bundles.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Run {
-    pub setup: Setup,
+pub(super) struct InitRunRecord {
+    pub setup: ClusterSetup,
     /// The checksum of the revocation list.
     pub crl: u32,
     /// `None` in a record of version 0.11 or older.
-    pub departures: Option<Vec<Departure>>,
+    pub departures: Option<Vec<HostDeparture>>,
     /// Earlier configurations whose resources remain in AWS until `aws.sh --prune` has run.
     #[serde(default)]
-    pub earlier: Vec<Setup>,
+    pub earlier: Vec<ClusterSetup>,
 }
 
-impl Run {
-    pub(super) fn new(dir: &Path, setup: Setup) -> Self {
+impl InitRunRecord {
+    pub(super) fn new(dir: &Path, setup: ClusterSetup) -> Self {
         let list = vipd_config::file::read_to_string(dir.join(CRL)).unwrap_or_default();
         let crl = crc32fast::hash(list.replace('\r', "").as_bytes());
         Self { setup, crl, departures: None, earlier: Vec::new() }
     }
 
-    pub(super) fn read(dir: &Path) -> Result<Option<Self>, Error> {
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, CliError> {
         read(&dir.join(LAST))
     }
 }
 
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct InitHistory {
     /// The cluster's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
     /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
-    pub first: Option<Blueprint>,
-    pub last: Option<Run>,
+    pub first: Option<ClusterBlueprint>,
+    pub last: Option<InitRunRecord>,
     /// Whether `init` is adopting a running cluster. This is assumed if the first run finds an existing CA. If the hosts are
     /// new after all, `apply` sees that.
     pub is_adopted: bool,
     /// A configuration that AWS serves, although `aws.added` does not say so.
-    pub provided: Option<Setup>,
+    pub provided: Option<ClusterSetup>,
     /// The hosts that a change of version 0.11 or older may not have removed yet.
-    pub unrecorded_departures: Vec<Host>,
+    pub unrecorded_departures: Vec<BlueprintHost>,
     /// The members whose hosts are lost, even if their successors have the same addresses.
     lost: Vec<Name>,
     /// Whether AWS has been prepared for the last run, so that its hosts may have formed a cluster.
     pub has_begun: bool,
 }
 
-impl History {
-    pub(super) fn read(dir: &Path) -> Result<Self, Error> {
-        let mut history = Self { last: Run::read(dir)?, ..Self::default() };
+impl InitHistory {
+    pub(super) fn read(dir: &Path) -> Result<Self, CliError> {
+        let mut history = Self { last: InitRunRecord::read(dir)?, ..Self::default() };
         if history.last.as_ref().is_none_or(|last| last.departures.is_none()) {
             takeover::read(dir, &mut history)?;
         }
@@ -76,8 +76,8 @@ impl History {
             read(&dir.join(FIRST))?.or_else(|| Some(history.last.as_ref()?.setup.blueprint.clone()));
         if let Some(last) = &mut history.last {
             let aws = added::read(dir, &last.setup);
-            history.has_begun = aws != Aws::Unprepared || history.provided.is_some();
-            if aws == Aws::Exact {
+            history.has_begun = aws != AwsProvisioningState::Unprepared || history.provided.is_some();
+            if aws == AwsProvisioningState::Exact {
                 last.earlier.clear();
             }
         }
@@ -85,7 +85,7 @@ impl History {
     }
 
     /// Compares `listed`, the cluster in `group.toml`, with `now`, which includes the arguments.
-    pub(super) fn compare(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
+    pub(super) fn compare(&mut self, dir: &Path, listed: Option<&ClusterSetup>, now: &ClusterSetup) {
         let listed = listed.filter(|listed| !self.is_adopted || !listed.blueprint.hosts.is_empty());
         if self.is_adopted && !dir.join(added::FILE).exists() {
             self.provided = Some(listed.unwrap_or(now).clone());
@@ -93,7 +93,7 @@ impl History {
         let Some(listed) = listed else { return };
         // Without a record, `init` would assume that a host in the arguments is a member already.
         if self.is_adopted && listed.blueprint.hosts != now.blueprint.hosts {
-            self.last = Some(Run::new(dir, listed.clone()));
+            self.last = Some(InitRunRecord::new(dir, listed.clone()));
         }
         // The operator has deleted these from the file and named them again, as after the loss of a majority.
         let named_again =
@@ -102,25 +102,30 @@ impl History {
     }
 
     /// Returns true if this run is the first one with `host`. The hosts of a cluster that `init` adopts are not new.
-    pub(super) fn is_new(&self, host: &Host) -> bool {
+    pub(super) fn is_new(&self, host: &BlueprintHost) -> bool {
         let Some(last) = &self.last else { return !self.is_adopted };
         let known = last.setup.blueprint.host(&host.name);
         known.is_none_or(|known| known.address != host.address) || self.lost.contains(&host.name)
     }
 
     /// Returns the record of this run.
-    pub(super) fn next(&self, dir: &Path, setup: Setup, departures: Vec<Departure>) -> Run {
+    pub(super) fn next(
+        &self,
+        dir: &Path,
+        setup: ClusterSetup,
+        departures: Vec<HostDeparture>,
+    ) -> InitRunRecord {
         let mut earlier = Vec::new();
         if let Some(last) = &self.last {
             earlier.clone_from(&last.earlier);
             add(&mut earlier, std::slice::from_ref(&last.setup));
             earlier.retain(|old| !script::covers(&setup, old));
         }
-        Run { departures: Some(departures), earlier, ..Run::new(dir, setup) }
+        InitRunRecord { departures: Some(departures), earlier, ..InitRunRecord::new(dir, setup) }
     }
 
     /// Records `run`. Call this last, so that the next run repeats an interrupted one.
-    pub(super) fn write(&self, dir: &Path, run: &Run) -> Result<(), Error> {
+    pub(super) fn write(&self, dir: &Path, run: &InitRunRecord) -> Result<(), CliError> {
         make_dir(&dir.join("state"))?;
         if let Some(first) = &self.first {
             replace(&dir.join(FIRST), json::pretty(first)?.as_bytes(), 0o644, None)?;
@@ -132,9 +137,10 @@ impl History {
 }
 
 /// Reads a record. Returns `None` if the file is missing.
-pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, CliError> {
     let next = "restore the file from version control, or delete it";
-    let unusable = |why: String| Error::new(Kind::Usage, format!("{}: {why}", path.display()), next);
+    let unusable =
+        |why: String| CliError::new(CliErrorKind::Usage, format!("{}: {why}", path.display()), next);
     match vipd_config::file::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unusable(error.to_string())),

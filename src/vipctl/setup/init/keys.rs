@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Serialize;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::replace;
 use vipctl_common::render::words;
-use vipd_config::bundle::{Blueprint, Host};
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
 use vipd_model::Name;
 use vipd_runtime::clock::wall;
-use vipd_transport::tls::Role;
+use vipd_transport::tls::AccessRole;
 
 use super::directory;
-use super::history::History;
-use super::pki::Pki;
-use crate::certs::ca::Pair;
-use crate::certs::record::Certificate;
+use super::history::InitHistory;
+use super::pki::ClusterPki;
+use crate::certs::ca::CertificateWithKey;
+use crate::certs::record::IssuedCertificate;
 
 /// The holder of `operator.pem`.
 const OPERATOR: &str = "admin";
@@ -30,7 +30,7 @@ pub(super) const OPERATOR_KEY: &str = "operator.key";
 /// Why a holder gets a new key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Reason {
+pub(super) enum NewKeyReason {
     New,
     Revoked,
     Asked,
@@ -41,7 +41,7 @@ pub(super) enum Reason {
     Unknown,
 }
 
-impl Reason {
+impl NewKeyReason {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::New => "it is new",
@@ -55,26 +55,30 @@ impl Reason {
 }
 
 #[derive(Serialize)]
-pub(super) struct Issued {
+pub(super) struct IssuedKey {
     pub role: &'static str,
     pub name: Name,
-    pub reason: Reason,
+    pub reason: NewKeyReason,
 }
 
 /// The holders that `--renew` names.
-pub(super) struct Renewals(Vec<Name>);
+pub(super) struct KeyRenewals(Vec<Name>);
 
-impl Renewals {
+impl KeyRenewals {
     /// `asked` is empty for a bare `--renew`, which means everybody.
-    pub(super) fn new(asked: Option<&[Name]>, dir: &Path, blueprint: &Blueprint) -> Result<Self, Error> {
+    pub(super) fn new(
+        asked: Option<&[Name]>,
+        dir: &Path,
+        blueprint: &ClusterBlueprint,
+    ) -> Result<Self, CliError> {
         let mut all = Vec::from_iter(blueprint.hosts.iter().map(|host| host.name.clone()));
         if has_operator(dir, blueprint) {
-            all.push(OPERATOR.parse().map_err(Error::bug)?);
+            all.push(OPERATOR.parse().map_err(CliError::bug)?);
         }
         let Some(asked) = asked else { return Ok(Self(Vec::new())) };
         if let Some(stranger) = asked.iter().find(|name| !all.contains(name)) {
-            return Err(Error::new(
-                Kind::Usage,
+            return Err(CliError::new(
+                CliErrorKind::Usage,
                 format!(
                     "--renew names {stranger}, who is neither a member nor the holder of {OPERATOR_CERT}"
                 ),
@@ -90,28 +94,28 @@ impl Renewals {
 
 /// What a run has decided about the keys.
 #[derive(Default)]
-pub(super) struct Keys {
+pub(super) struct ProvisionedKeys {
     /// The certificate and the key for each bundle that gets them.
-    pub bundled: BTreeMap<Name, Pair>,
-    pub issued: Vec<Issued>,
+    pub bundled: BTreeMap<Name, CertificateWithKey>,
+    pub issued: Vec<IssuedKey>,
     pub warnings: Vec<String>,
 }
 
-impl Keys {
+impl ProvisionedKeys {
     /// Issues the keys that are needed. Call this after the hosts that leave have been revoked.
     pub(super) fn provide(
-        pki: &mut Pki,
-        blueprint: &Blueprint,
-        history: &History,
-        renewals: &Renewals,
-    ) -> Result<Self, Error> {
+        pki: &mut ClusterPki,
+        blueprint: &ClusterBlueprint,
+        history: &InitHistory,
+        renewals: &KeyRenewals,
+    ) -> Result<Self, CliError> {
         let mut keys = Self::default();
         for host in &blueprint.hosts {
             keys.provide_member(pki, host, history, renewals)?;
         }
-        let operator: Name = OPERATOR.parse().map_err(Error::bug)?;
+        let operator: Name = OPERATOR.parse().map_err(CliError::bug)?;
         if renewals.0.contains(&operator) && has_operator(&pki.dir, blueprint) {
-            keys.issue_operator(pki, &operator, Reason::Asked)?;
+            keys.issue_operator(pki, &operator, NewKeyReason::Asked)?;
         } else if blueprint.has_admin_port {
             keys.provide_operator(pki, &operator)?;
         }
@@ -125,26 +129,26 @@ impl Keys {
     }
 
     /// Returns the members whose bundles have no key.
-    pub(super) fn keyless(&self, blueprint: &Blueprint) -> Vec<Name> {
+    pub(super) fn keyless(&self, blueprint: &ClusterBlueprint) -> Vec<Name> {
         let names = blueprint.hosts.iter().map(|host| host.name.clone());
         names.filter(|name| !self.bundled.contains_key(name)).collect()
     }
 
     fn provide_member(
         &mut self,
-        pki: &mut Pki,
-        host: &Host,
-        history: &History,
-        renewals: &Renewals,
-    ) -> Result<(), Error> {
+        pki: &mut ClusterPki,
+        host: &BlueprintHost,
+        history: &InitHistory,
+        renewals: &KeyRenewals,
+    ) -> Result<(), CliError> {
         let name = &host.name;
         let mut pair = latest_from_bundle(pki, name);
         match reason_for_member(pki, host, history, renewals) {
             // The host may well work with the key that it has, so these do not stop a run without `ca.key`.
-            Some(reason @ (Reason::Expiring | Reason::Unknown)) if !pki.can_sign() => {
+            Some(reason @ (NewKeyReason::Expiring | NewKeyReason::Unknown)) if !pki.can_sign() => {
                 self.warn(name, reason);
             }
-            Some(reason) => pair = Some(self.issue(pki, Role::Member, name, reason)?),
+            Some(reason) => pair = Some(self.issue(pki, AccessRole::Member, name, reason)?),
             None => {}
         }
         self.bundled.extend(pair.map(|pair| (name.clone(), pair)));
@@ -152,31 +156,42 @@ impl Keys {
     }
 
     /// No host depends on `operator.pem`, so it never stops a run without `ca.key`.
-    fn provide_operator(&mut self, pki: &mut Pki, name: &Name) -> Result<(), Error> {
+    fn provide_operator(&mut self, pki: &mut ClusterPki, name: &Name) -> Result<(), CliError> {
         match reason_for_operator(pki, name) {
             Some(reason) if pki.can_sign() => self.issue_operator(pki, name, reason)?,
             // A colleague's clone never has the file, and the colleague may have a certificate of their own.
-            Some(Reason::Missing) | None => {}
+            Some(NewKeyReason::Missing) | None => {}
             Some(reason) => self.warn(name, reason),
         }
         Ok(())
     }
 
-    fn issue_operator(&mut self, pki: &mut Pki, name: &Name, reason: Reason) -> Result<(), Error> {
-        let pair = self.issue(pki, Role::Operator, name, reason)?;
+    fn issue_operator(
+        &mut self,
+        pki: &mut ClusterPki,
+        name: &Name,
+        reason: NewKeyReason,
+    ) -> Result<(), CliError> {
+        let pair = self.issue(pki, AccessRole::Operator, name, reason)?;
         // After an interruption, the old certificate beside the new key would pass for a pair.
         let _ = std::fs::remove_file(pki.dir.join(OPERATOR_CERT));
         replace(&pki.dir.join(OPERATOR_KEY), pair.key.as_bytes(), 0o600, None)?;
         replace(&pki.dir.join(OPERATOR_CERT), pair.cert.as_bytes(), 0o644, None)
     }
 
-    fn issue(&mut self, pki: &mut Pki, role: Role, name: &Name, reason: Reason) -> Result<Pair, Error> {
+    fn issue(
+        &mut self,
+        pki: &mut ClusterPki,
+        role: AccessRole,
+        name: &Name,
+        reason: NewKeyReason,
+    ) -> Result<CertificateWithKey, CliError> {
         let pair = pki.issue(role, name, &format!("{name} needs a key, because {}", reason.text()))?;
-        self.issued.push(Issued { role: role.into_str(), name: name.clone(), reason });
+        self.issued.push(IssuedKey { role: role.into_str(), name: name.clone(), reason });
         Ok(pair)
     }
 
-    fn warn(&mut self, name: &Name, reason: Reason) {
+    fn warn(&mut self, name: &Name, reason: NewKeyReason) {
         self.warnings.push(format!(
             "without a usable ca.key, {name} gets no new key, although {}: put the key of ca.pem beside it, and run vipctl init --renew {name}",
             reason.text()
@@ -184,52 +199,58 @@ impl Keys {
     }
 }
 
-fn has_operator(dir: &Path, blueprint: &Blueprint) -> bool {
+fn has_operator(dir: &Path, blueprint: &ClusterBlueprint) -> bool {
     blueprint.has_admin_port || dir.join(OPERATOR_CERT).exists()
 }
 
-fn reason_for_member(pki: &Pki, host: &Host, history: &History, renewals: &Renewals) -> Option<Reason> {
+fn reason_for_member(
+    pki: &ClusterPki,
+    host: &BlueprintHost,
+    history: &InitHistory,
+    renewals: &KeyRenewals,
+) -> Option<NewKeyReason> {
     if history.is_new(host) {
-        return Some(Reason::New);
+        return Some(NewKeyReason::New);
     }
     if renewals.0.contains(&host.name) {
-        return Some(Reason::Asked);
+        return Some(NewKeyReason::Asked);
     }
-    let Some(latest) = pki.latest(Role::Member, &host.name) else { return Some(Reason::Unknown) };
+    let Some(latest) = pki.latest(AccessRole::Member, &host.name) else { return Some(NewKeyReason::Unknown) };
     if pki.is_revoked(latest) {
-        return Some(Reason::Revoked);
+        return Some(NewKeyReason::Revoked);
     }
-    (latest.lifetime.warning(wall()).is_some() && can_be_extended(pki, latest)).then_some(Reason::Expiring)
+    (latest.lifetime.warning(wall()).is_some() && can_be_extended(pki, latest))
+        .then_some(NewKeyReason::Expiring)
 }
 
 /// The certificate stays for half of its lifetime. Each new one would be one more key that opens the cluster.
-fn reason_for_operator(pki: &Pki, name: &Name) -> Option<Reason> {
-    if pki.latest(Role::Operator, name).is_none() {
-        return Some(Reason::New);
+fn reason_for_operator(pki: &ClusterPki, name: &Name) -> Option<NewKeyReason> {
+    if pki.latest(AccessRole::Operator, name).is_none() {
+        return Some(NewKeyReason::New);
     }
     let pem = vipd_config::file::read(pki.dir.join(OPERATOR_CERT)).unwrap_or_default();
-    let own = Certificate::in_pem(&pem).filter(|own| own.is_issued_by(&pki.ca));
-    let Some(own) = own else { return Some(Reason::Missing) };
+    let own = IssuedCertificate::in_pem(&pem).filter(|own| own.is_issued_by(&pki.ca));
+    let Some(own) = own else { return Some(NewKeyReason::Missing) };
     if !pki.dir.join(OPERATOR_KEY).exists() {
-        return Some(Reason::Missing);
+        return Some(NewKeyReason::Missing);
     }
     if pki.is_revoked(&own) {
-        return Some(Reason::Revoked);
+        return Some(NewKeyReason::Revoked);
     }
     let is_old = wall().0 >= own.lifetime.from.0.midpoint(own.lifetime.until.0);
-    (is_old && can_be_extended(pki, &own)).then_some(Reason::Expiring)
+    (is_old && can_be_extended(pki, &own)).then_some(NewKeyReason::Expiring)
 }
 
-fn can_be_extended(pki: &Pki, certificate: &Certificate) -> bool {
+fn can_be_extended(pki: &ClusterPki, certificate: &IssuedCertificate) -> bool {
     certificate.lifetime.until < pki.ca.lifetime.until
 }
 
 /// Returns the certificate and the key in the member's bundle, if they are the member's latest.
-pub(super) fn latest_from_bundle(pki: &Pki, name: &Name) -> Option<Pair> {
+pub(super) fn latest_from_bundle(pki: &ClusterPki, name: &Name) -> Option<CertificateWithKey> {
     let bundle = directory::read_bundle(&pki.dir, name)?;
     let (cert, key) = bundle.cert.zip(bundle.key)?;
-    let own = Certificate::in_pem(cert.as_bytes())?;
-    (own.serial == pki.latest(Role::Member, name)?.serial).then_some(Pair {
+    let own = IssuedCertificate::in_pem(cert.as_bytes())?;
+    (own.serial == pki.latest(AccessRole::Member, name)?.serial).then_some(CertificateWithKey {
         cert,
         key,
         until: own.lifetime.until,

@@ -37,43 +37,43 @@ mod zonal;
 use std::path::Path;
 use std::process::ExitCode;
 
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
 
-use self::completion::Completed;
-use self::departures::Departures;
-use self::description::Description;
+use self::completion::CompletedSetup;
+use self::departures::HostDepartures;
+use self::description::ClusterDescriptionFile;
 use self::directory::{APPLY_SCRIPT, has_ca};
-use self::filter::Filter;
-use self::history::History;
-use self::keys::{Keys, Renewals};
-use self::page::{Page, RevokedCertificate};
-use self::setup::Setup;
-use self::survey::{Survey, read_vpc, survey};
+use self::filter::HaproxyClientFilter;
+use self::history::InitHistory;
+use self::keys::{KeyRenewals, ProvisionedKeys};
+use self::page::{InitOutput, RevokedCertificate};
+use self::setup::ClusterSetup;
+use self::survey::{VpcSurvey, read_vpc, survey};
 
-pub use self::arguments::Arguments;
+pub use self::arguments::InitArguments;
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let dir = &directory::find(arguments.dir.as_deref(), arguments.cluster.as_ref());
     let dir_word = &shell_word(&dir.to_string_lossy());
-    let mut history = History::read(dir)?;
-    let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
+    let mut history = InitHistory::read(dir)?;
+    let UpdatedClusterDescription { completed: CompletedSetup { setup, vpc, mut warnings }, text, listed } =
         describe(dir, &history, arguments)?;
-    let renewals = Renewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
+    let renewals = KeyRenewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
     history.compare(dir, listed.as_ref(), &setup);
     departures::check(dir, &history, &setup.blueprint)?;
     let last = history.last.as_ref().map(|run| &run.setup);
     let vpc = read_vpc(&setup, vpc, arguments);
     untracked::check(&setup, last, vpc.as_ref().map_err(String::as_str), dir_word)?;
-    let filter = vpc.as_ref().map_or_default(|vpc| Filter::read(&setup, vpc, dir));
-    let Survey { review, owner, warnings: of_vpc } = survey(&setup, vpc, last, arguments, dir_word);
+    let filter = vpc.as_ref().map_or_default(|vpc| HaproxyClientFilter::read(&setup, vpc, dir));
+    let VpcSurvey { review, owner, warnings: of_vpc } = survey(&setup, vpc, last, arguments, dir_word);
     warnings.extend([of_vpc, filter.warnings, script::warnings(&setup)].concat());
 
     // Each file is written before any file that relies on it, so that the same command can repeat an interrupted run.
     let mut pki = files::pki(dir, &setup.blueprint.cluster, &text)?;
-    let departures = Departures::revoke(&mut pki, &history, &setup.blueprint, dir_word)?;
-    let keys = Keys::provide(&mut pki, &setup.blueprint, &history, &renewals)?;
+    let departures = HostDepartures::revoke(&mut pki, &history, &setup.blueprint, dir_word)?;
+    let keys = ProvisionedKeys::provide(&mut pki, &setup.blueprint, &history, &renewals)?;
     warnings.extend([departures.warnings, keys.warnings.clone(), pki.overlooked(dir_word)].concat());
     let changes = last.map_or_default(|last| description::changes(last, &setup));
     let run = history.next(dir, setup, departures.all);
@@ -86,7 +86,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     history.write(dir, &run)?;
 
     let apply = format!("sh {}", shell_word(&dir.join(APPLY_SCRIPT).to_string_lossy()));
-    let page = Page {
+    let page = InitOutput {
         dir,
         setup: &run.setup,
         security_groups: review.as_ref(),
@@ -107,25 +107,29 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-struct Described {
-    completed: Completed,
+struct UpdatedClusterDescription {
+    completed: CompletedSetup,
     /// The new text of `group.toml`.
     text: String,
     /// The cluster as the files have described it, without the arguments. `None` if there is no `group.toml`.
-    listed: Option<Setup>,
+    listed: Option<ClusterSetup>,
 }
 
 /// Builds the cluster's configuration from the files in `dir`, the arguments and EC2.
-fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Described, Error> {
-    let file = Description::read(dir)?;
-    let in_file = if has_ca(dir) { None } else { file.as_ref().and_then(Description::cluster) };
+fn describe(
+    dir: &Path,
+    history: &InitHistory,
+    arguments: &InitArguments,
+) -> Result<UpdatedClusterDescription, CliError> {
+    let file = ClusterDescriptionFile::read(dir)?;
+    let in_file = if has_ca(dir) { None } else { file.as_ref().and_then(ClusterDescriptionFile::cluster) };
     let named = arguments.cluster.clone().or(in_file);
     let cluster = files::cluster(dir, named.as_ref())?;
     if history.is_adopted && file.is_none() {
         check_adoption(dir, arguments)?;
     }
     let last = history.last.as_ref().map(|run| &run.setup);
-    let known = last.cloned().unwrap_or_else(|| Setup::empty(cluster));
+    let known = last.cloned().unwrap_or_else(|| ClusterSetup::empty(cluster));
     let read = file.as_ref().map(|file| file.setup(&known)).transpose()?;
     let edited = read.clone().unwrap_or(known);
     let listed = file.is_some().then(|| edited.clone());
@@ -137,12 +141,12 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Desc
         Some((file, read)) => file.updated(&read, &completed.setup),
         None => description::text(&completed.setup),
     };
-    Ok(Described { completed, text, listed })
+    Ok(UpdatedClusterDescription { completed, text, listed })
 }
 
 /// Checks that the arguments specify the routes or Elastic IPs explicitly. This is required when `init` adopts a
 /// running cluster, because guessed routes would not match that cluster's configuration.
-fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
+fn check_adoption(dir: &Path, arguments: &InitArguments) -> Result<(), CliError> {
     let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
         (false, false) => true,
         (true, true) => !arguments.elastic_ips.is_empty(),
@@ -152,8 +156,8 @@ fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
         return Ok(());
     }
     let cause = format!("{} has the CA of a cluster that vipctl init has not made", dir.display());
-    Err(Error::new(
-        Kind::Usage,
+    Err(CliError::new(
+        CliErrorKind::Usage,
         cause,
         "name each NAME=ADDRESS, --vip, --route-table and --elastic-ip of its vipd.toml",
     ))

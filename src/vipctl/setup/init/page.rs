@@ -4,28 +4,28 @@ use std::path::Path;
 
 use serde::Serialize;
 use vipctl_common::render::{self, words};
-use vipd_config::KeyChange;
-use vipd_model::{Name, Routing};
+use vipd_config::ConfigKeyChange;
+use vipd_model::{Name, RoutingMode};
 
-use super::groups::Review;
-use super::keys::Issued;
-use super::setup::{Home, Setup};
-use crate::certs::record::Certificate;
+use super::groups::SecurityGroupReview;
+use super::keys::IssuedKey;
+use super::setup::{ClusterSetup, RouteTableHome};
+use crate::certs::record::IssuedCertificate;
 
 #[derive(Serialize)]
-pub(super) struct Page<'a> {
+pub(super) struct InitOutput<'a> {
     pub dir: &'a Path,
     #[serde(flatten)]
-    pub setup: &'a Setup,
+    pub setup: &'a ClusterSetup,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub security_groups: Option<&'a Review>,
+    pub security_groups: Option<&'a SecurityGroupReview>,
     /// The lines for `haproxy.cfg` that admit only the clients. Set if the security groups no longer do that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub haproxy_filter: Option<String>,
     /// The configuration keys that have changed since the last run.
-    pub changes: Vec<KeyChange>,
+    pub changes: Vec<ConfigKeyChange>,
     /// The keys that this run has issued.
-    pub issued: &'a [Issued],
+    pub issued: &'a [IssuedKey],
     /// The members whose bundles have no key, so that their hosts keep their own.
     pub keyless: Vec<Name>,
     /// The members whose former hosts' certificates this run has revoked.
@@ -50,7 +50,7 @@ pub(super) struct RevokedCertificate {
 }
 
 impl RevokedCertificate {
-    pub(super) fn all_of((member, revoked): &(Name, Vec<Certificate>)) -> impl Iterator<Item = Self> {
+    pub(super) fn all_of((member, revoked): &(Name, Vec<IssuedCertificate>)) -> impl Iterator<Item = Self> {
         revoked.iter().map(|certificate| Self {
             member: member.clone(),
             serial: certificate.serial_text(),
@@ -59,25 +59,25 @@ impl RevokedCertificate {
     }
 }
 
-impl Page<'_> {
+impl InitOutput<'_> {
     pub(super) fn text(&self) -> String {
         summary(self) + &instructions(self)
     }
 }
 
-fn summary(page: &Page<'_>) -> String {
-    let Page { dir, setup, security_groups, haproxy_filter, changes, warnings, .. } = page;
+fn summary(page: &InitOutput<'_>) -> String {
+    let InitOutput { dir, setup, security_groups, haproxy_filter, changes, warnings, .. } = page;
     let blueprint = &setup.blueprint;
     let facts = [
         ("cluster", blueprint.cluster.to_string()),
         ("VIP", words(&blueprint.vips)),
         ("Elastic IPs", words(&blueprint.elastic_ips)),
         ("route tables", words(&blueprint.route_tables)),
-        ("routing", if blueprint.is_zonal { Routing::Zonal.into_str() } else { "" }.to_owned()),
+        ("routing", if blueprint.is_zonal { RoutingMode::Zonal.into_str() } else { "" }.to_owned()),
     ];
     let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
     let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
-    for (table, Home { zone, member }) in &setup.homes {
+    for (table, RouteTableHome { zone, member }) in &setup.homes {
         lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
     }
     for host in &blueprint.hosts {
@@ -119,7 +119,7 @@ fn summary(page: &Page<'_>) -> String {
     lines.join("\n") + "\n"
 }
 
-fn key_lines(page: &Page<'_>) -> Vec<String> {
+fn key_lines(page: &InitOutput<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     for RevokedCertificate { member, serial, valid_from } in &page.revoked_certificates {
         lines.push(format!(
@@ -135,7 +135,7 @@ fn key_lines(page: &Page<'_>) -> Vec<String> {
     if !page.revoked.is_empty() {
         lines.push(format!("{:14}apply.sh puts that in force", ""));
     }
-    for Issued { role, name, reason } in page.issued {
+    for IssuedKey { role, name, reason } in page.issued {
         lines.push(format!("{:14}for the {role} {name}, because {}", "new key", reason.text()));
     }
     if !page.keyless.is_empty() {
@@ -145,7 +145,7 @@ fn key_lines(page: &Page<'_>) -> Vec<String> {
     lines
 }
 
-fn instructions(page: &Page<'_>) -> String {
+fn instructions(page: &InitOutput<'_>) -> String {
     let repetition = "Nothing has changed since the last run. For new certificates, add --renew.\n";
     format!(
         "{}\nnext, put this in force; with --dry-run, the command only prints its steps:\n  {}\n",

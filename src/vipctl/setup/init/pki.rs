@@ -3,40 +3,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use vipctl_common::error::Error;
+use vipctl_common::error::CliError;
 use vipctl_common::new_file::replace;
 use vipd_model::Name;
-use vipd_transport::tls::{Identity, Revoked, Role};
+use vipd_transport::tls::{AccessRole, CertificateIdentity, CrlEntry};
 
-use crate::certs::ca::{Ca, CaCertificate, Pair};
+use crate::certs::ca::{CaCertificate, CertificateAuthority, CertificateWithKey};
 use crate::certs::files::{CRL, days_left};
-use crate::certs::record::{Certificate, Record, serial_text};
+use crate::certs::record::{IssuanceRecord, IssuedCertificate, serial_text};
 use crate::certs::revoke;
 
-pub(super) struct Pki {
+pub(super) struct ClusterPki {
     pub dir: PathBuf,
     pub ca: CaCertificate,
     cluster: Name,
     /// The CA with its key, or the reason why the key cannot be used.
-    signer: Result<Ca, Error>,
-    record: Record,
-    revoked: Vec<Revoked>,
+    signer: Result<CertificateAuthority, CliError>,
+    record: IssuanceRecord,
+    revoked: Vec<CrlEntry>,
     /// The certificates that are issued, and not in the record yet.
-    unrecorded: Vec<(Identity, String)>,
+    unrecorded: Vec<(CertificateIdentity, String)>,
 }
 
-impl Pki {
+impl ClusterPki {
     /// Reads the CA in `dir`. Creates its revocation list if that is missing.
-    pub(super) fn open(dir: &Path, cluster: &Name) -> Result<Self, Error> {
+    pub(super) fn open(dir: &Path, cluster: &Name) -> Result<Self, CliError> {
         let ca = CaCertificate::read(dir)?;
-        let record = Record::read(dir, &ca)?;
+        let record = IssuanceRecord::read(dir, &ca)?;
         let list = dir.join(CRL);
         let revoked = revoke::entries(&list)?;
         let pki = Self {
             dir: dir.to_owned(),
             ca,
             cluster: cluster.clone(),
-            signer: Ca::read(dir),
+            signer: CertificateAuthority::read(dir),
             record,
             revoked,
             unrecorded: Vec::new(),
@@ -53,36 +53,41 @@ impl Pki {
     }
 
     /// `purpose` says in the error why this run needs the key.
-    fn signer(&self, purpose: &str) -> Result<&Ca, Error> {
+    fn signer(&self, purpose: &str) -> Result<&CertificateAuthority, CliError> {
         self.signer
             .as_ref()
-            .map_err(|error| Error { cause: format!("{purpose}, but {error}"), ..error.clone() })
+            .map_err(|error| CliError { cause: format!("{purpose}, but {error}"), ..error.clone() })
     }
 
     /// Returns the known certificates of a holder, the latest last.
-    pub(super) fn certificates(&self, role: Role, name: &Name) -> Vec<&Certificate> {
+    pub(super) fn certificates(&self, role: AccessRole, name: &Name) -> Vec<&IssuedCertificate> {
         self.record.of(&format!("{} {name}", role.into_str()))
     }
 
-    pub(super) fn latest(&self, role: Role, name: &Name) -> Option<&Certificate> {
+    pub(super) fn latest(&self, role: AccessRole, name: &Name) -> Option<&IssuedCertificate> {
         self.certificates(role, name).pop()
     }
 
-    pub(super) fn is_revoked(&self, certificate: &Certificate) -> bool {
+    pub(super) fn is_revoked(&self, certificate: &IssuedCertificate) -> bool {
         certificate.is_among(&self.revoked)
     }
 
-    pub(super) fn issue(&mut self, role: Role, name: &Name, purpose: &str) -> Result<Pair, Error> {
-        let identity = Identity { cluster: self.cluster.clone(), role, name: name.clone() };
+    pub(super) fn issue(
+        &mut self,
+        role: AccessRole,
+        name: &Name,
+        purpose: &str,
+    ) -> Result<CertificateWithKey, CliError> {
+        let identity = CertificateIdentity { cluster: self.cluster.clone(), role, name: name.clone() };
         let pair = self.signer(purpose)?.issue(&identity, None)?;
         self.unrecorded.push((identity, pair.cert.clone()));
         Ok(pair)
     }
 
     /// Revokes every certificate of the member `name`. Returns those that were not revoked before.
-    pub(super) fn revoke(&mut self, name: &Name) -> Result<Vec<Certificate>, Error> {
-        let known = self.certificates(Role::Member, name);
-        let valid: Vec<Certificate> =
+    pub(super) fn revoke(&mut self, name: &Name) -> Result<Vec<IssuedCertificate>, CliError> {
+        let known = self.certificates(AccessRole::Member, name);
+        let valid: Vec<IssuedCertificate> =
             known.into_iter().filter(|one| !self.is_revoked(one)).cloned().collect();
         if !valid.is_empty() {
             let signer =
@@ -93,7 +98,7 @@ impl Pki {
     }
 
     /// Signs the list with which a new host starts. Returns `None` if the directory's list revokes no member.
-    pub(super) fn joining_list(&self) -> Result<Option<String>, Error> {
+    pub(super) fn joining_list(&self) -> Result<Option<String>, CliError> {
         revoke::list_without_members(self.signer("a host joins")?, &self.record, &self.revoked)
     }
 
@@ -132,7 +137,7 @@ impl Pki {
 
     /// Writes the record, which then also has the certificates that were only found as files. Call this after the new keys
     /// are in their files. A certificate in the record would otherwise count as its holder's newest, although its key is lost.
-    pub(super) fn write_record(&mut self) -> Result<(), Error> {
+    pub(super) fn write_record(&mut self) -> Result<(), CliError> {
         for (identity, pem) in std::mem::take(&mut self.unrecorded) {
             self.record.add(&identity, &pem)?;
         }

@@ -6,11 +6,11 @@
 
 use std::path::Path;
 
-use vipctl_common::error::Error;
+use vipctl_common::error::CliError;
 use vipctl_common::json;
 use vipctl_common::new_file::replace;
 
-use super::setup::Setup;
+use super::setup::ClusterSetup;
 
 const FILE: &str = "revisions";
 
@@ -25,7 +25,7 @@ pub(super) fn read(dir: &Path) -> Vec<u32> {
 
 /// Adds a revision if `setup` has changed, and returns all. A change that concerns only AWS counts too, because the hosts
 /// are the only place where an outdated copy can learn of it.
-pub(super) fn update(dir: &Path, has_changed: bool, setup: &Setup) -> Result<Vec<u32>, Error> {
+pub(super) fn update(dir: &Path, has_changed: bool, setup: &ClusterSetup) -> Result<Vec<u32>, CliError> {
     let mut known = read(dir);
     if known.is_empty() || has_changed {
         // The earlier revisions are part of the checksum, so that a return to an earlier cluster is a new revision.

@@ -13,14 +13,14 @@ use super::cidr::Cidr;
 pub(super) struct SecurityGroup {
     pub group_id: String,
     #[serde(default, rename = "IpPermissions")]
-    pub inbound: Vec<Rule>,
+    pub inbound: Vec<SecurityGroupRule>,
     #[serde(default, rename = "IpPermissionsEgress")]
-    pub outbound: Vec<Rule>,
+    pub outbound: Vec<SecurityGroupRule>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct GroupReference {
+pub(super) struct SecurityGroupReference {
     pub group_id: String,
     pub group_name: Option<String>,
 }
@@ -28,16 +28,16 @@ pub(super) struct GroupReference {
 /// A security group rule. Prefix lists are not resolved.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Rule {
+pub(super) struct SecurityGroupRule {
     ip_protocol: String,
     from_port: Option<i32>,
     to_port: Option<i32>,
     #[serde(default)]
-    ip_ranges: Vec<Range>,
+    ip_ranges: Vec<CidrRange>,
     #[serde(default)]
-    ipv6_ranges: Vec<Range>,
+    ipv6_ranges: Vec<CidrRange>,
     #[serde(default)]
-    user_id_group_pairs: Vec<GroupReference>,
+    user_id_group_pairs: Vec<SecurityGroupReference>,
     #[serde(default)]
     prefix_list_ids: Vec<PrefixList>,
 }
@@ -50,38 +50,38 @@ struct PrefixList {
 
 /// What an inbound rule admits.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(super) enum IngressSource {
     Network(IpNet),
     Group(String),
     PrefixList(String),
 }
 
 #[derive(Deserialize)]
-struct Range {
+struct CidrRange {
     #[serde(rename = "CidrIp", alias = "CidrIpv6")]
     cidr: Cidr,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Protocol {
+pub(super) enum TransportProtocol {
     Tcp,
     Udp,
 }
 
 /// The networks and security groups allowed by a set of rules, for one protocol and port range. Prefix lists
 /// count as empty.
-pub(super) struct Allowed<'a> {
+pub(super) struct AllowedTraffic<'a> {
     networks: Vec<IpNet>,
     groups: Vec<&'a str>,
 }
 
-impl<'a> Allowed<'a> {
+impl<'a> AllowedTraffic<'a> {
     pub(super) fn by(
-        rules: impl Iterator<Item = &'a Rule>,
-        protocol: Protocol,
+        rules: impl Iterator<Item = &'a SecurityGroupRule>,
+        protocol: TransportProtocol,
         ports: RangeInclusive<u16>,
     ) -> Self {
-        let rules: Vec<&Rule> = rules.filter(|rule| rule.applies_to(protocol, &ports)).collect();
+        let rules: Vec<&SecurityGroupRule> = rules.filter(|rule| rule.applies_to(protocol, &ports)).collect();
         let ranges = rules.iter().flat_map(|rule| rule.ip_ranges.iter().chain(&rule.ipv6_ranges));
         let groups = rules.iter().flat_map(|rule| &rule.user_id_group_pairs);
         Self {
@@ -101,7 +101,7 @@ impl<'a> Allowed<'a> {
     }
 
     /// Whether the rules allow a host, by its address or by one of its groups.
-    pub(super) fn includes_host(&self, address: IpAddr, groups: &[GroupReference]) -> bool {
+    pub(super) fn includes_host(&self, address: IpAddr, groups: &[SecurityGroupReference]) -> bool {
         self.covers(address.into())
             || groups.iter().any(|group| self.groups.contains(&group.group_id.as_str()))
     }
@@ -110,11 +110,12 @@ impl<'a> Allowed<'a> {
 impl SecurityGroup {
     /// The sources that this group admits to a TCP port, without the networks that `aws.sh` has added. Which of those are
     /// still clients is for `setup.clients` to say. `added` is the text of `aws.added`.
-    pub(super) fn sources(&self, port: u16, added: &str) -> Vec<Source> {
+    pub(super) fn sources(&self, port: u16, added: &str) -> Vec<IngressSource> {
         let mut sources = Vec::new();
-        for rule in self.inbound.iter().filter(|rule| rule.applies_to(Protocol::Tcp, &(port..=port))) {
-            let is_added = |source: &Source| {
-                let Source::Network(network) = source else { return false };
+        for rule in self.inbound.iter().filter(|rule| rule.applies_to(TransportProtocol::Tcp, &(port..=port)))
+        {
+            let is_added = |source: &IngressSource| {
+                let IngressSource::Network(network) = source else { return false };
                 let record = format!("rule {} {}", self.group_id, rule.shorthand(*network));
                 added.lines().any(|line| line == record)
             };
@@ -124,11 +125,13 @@ impl SecurityGroup {
     }
 }
 
-impl Rule {
-    fn sources(&self) -> impl Iterator<Item = Source> {
-        let networks = self.ip_ranges.iter().chain(&self.ipv6_ranges).map(|one| Source::Network(one.cidr.0));
-        let groups = self.user_id_group_pairs.iter().map(|one| Source::Group(one.group_id.clone()));
-        let lists = self.prefix_list_ids.iter().map(|one| Source::PrefixList(one.prefix_list_id.clone()));
+impl SecurityGroupRule {
+    fn sources(&self) -> impl Iterator<Item = IngressSource> {
+        let networks =
+            self.ip_ranges.iter().chain(&self.ipv6_ranges).map(|one| IngressSource::Network(one.cidr.0));
+        let groups = self.user_id_group_pairs.iter().map(|one| IngressSource::Group(one.group_id.clone()));
+        let lists =
+            self.prefix_list_ids.iter().map(|one| IngressSource::PrefixList(one.prefix_list_id.clone()));
         networks.chain(groups).chain(lists)
     }
 
@@ -138,12 +141,12 @@ impl Rule {
         format!("IpProtocol={},FromPort={from},ToPort={to},{}", self.ip_protocol, ranges(network))
     }
 
-    fn applies_to(&self, protocol: Protocol, ports: &RangeInclusive<u16>) -> bool {
+    fn applies_to(&self, protocol: TransportProtocol, ports: &RangeInclusive<u16>) -> bool {
         let has_ports = self.from_port.is_some_and(|from| from <= i32::from(*ports.start()))
             && self.to_port.is_some_and(|to| to >= i32::from(*ports.end()));
         match (self.ip_protocol.as_str(), protocol) {
             ("-1", _) => true,
-            ("tcp" | "6", Protocol::Tcp) | ("udp" | "17", Protocol::Udp) => has_ports,
+            ("tcp" | "6", TransportProtocol::Tcp) | ("udp" | "17", TransportProtocol::Udp) => has_ports,
             _ => false,
         }
     }

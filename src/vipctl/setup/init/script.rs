@@ -5,26 +5,30 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use vipctl_common::error::Error;
+use vipctl_common::error::CliError;
 use vipctl_common::render::words;
 use vipctl_common::shell::shell_word;
 use vipd_config::Config;
-use vipd_config::bundle::{ADMIN_PORT, Blueprint, Host};
-use vipd_config::iam::{Policies, Whereabouts};
+use vipd_config::bundle::{ADMIN_PORT, BlueprintHost, ClusterBlueprint};
+use vipd_config::iam::{ArnComponents, IamPolicySet};
 use vipd_model::{Name, Vip};
 
 use super::directory::AWS_SCRIPT;
-use super::setup::{Setup, add, aws_name};
-use crate::iam_policy::{self, Grant};
+use super::setup::{ClusterSetup, add, aws_name};
+use crate::iam_policy::{self, IamGrant};
 
 /// IAM's limit on the total size of a role's inline policies, in characters. White space does not count.
 const INLINE_POLICY_MAX: usize = 10_240;
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
 /// run with `--prune`. New routes initially point to `owner`.
-pub(super) fn prepare(setup: &Setup, earlier: &[Setup], owner: Option<&Name>) -> Result<String, Error> {
+pub(super) fn prepare(
+    setup: &ClusterSetup,
+    earlier: &[ClusterSetup],
+    owner: Option<&Name>,
+) -> Result<String, CliError> {
     let blueprint = &setup.blueprint;
-    let mut hosts: Vec<&Host> = blueprint.hosts.iter().collect();
+    let mut hosts: Vec<&BlueprintHost> = blueprint.hosts.iter().collect();
     hosts.sort_by_key(|host| Some(&host.name) != owner);
     let addresses = |are_witnesses: bool| {
         let meant = hosts.iter().filter(|host| host.is_witness == are_witnesses);
@@ -35,10 +39,10 @@ pub(super) fn prepare(setup: &Setup, earlier: &[Setup], owner: Option<&Name>) ->
         .iter()
         .filter_map(|(table, home)| Some(format!("{table}={}", blueprint.host(&home.member)?.address)));
     let config = configuration(setup)?;
-    let exact = Permissions::of(setup, &config)?;
-    let mut wider = Permissions::of(setup, &widened(&config, earlier))?;
+    let exact = MemberIamPermissions::of(setup, &config)?;
+    let mut wider = MemberIamPermissions::of(setup, &widened(&config, earlier))?;
     if wider.policy == exact.policy {
-        wider = Permissions::default();
+        wider = MemberIamPermissions::default();
     }
     let named_interfaces =
         blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
@@ -78,7 +82,7 @@ pub(super) fn prepare(setup: &Setup, earlier: &[Setup], owner: Option<&Name>) ->
 }
 
 /// Returns the text of `aws-undo.sh`.
-pub(super) fn undo(setup: &Setup, earlier: &[Setup]) -> Result<String, Error> {
+pub(super) fn undo(setup: &ClusterSetup, earlier: &[ClusterSetup]) -> Result<String, CliError> {
     let variables = [
         ("vips", words(&[setup.blueprint.vips.clone(), former_vips(&setup.blueprint, earlier)].concat())),
         ("creating_tag", creating_tag(&configuration(setup)?)),
@@ -90,7 +94,7 @@ pub(super) fn undo(setup: &Setup, earlier: &[Setup]) -> Result<String, Error> {
     Ok(format!("{}\n{}", head(setup, purpose, &variables), parts.join("\n")))
 }
 
-fn head(setup: &Setup, purpose: &str, variables: &[(&str, String)]) -> String {
+fn head(setup: &ClusterSetup, purpose: &str, variables: &[(&str, String)]) -> String {
     let region = setup.region.as_deref().map(shell_word);
     let region = region.map(|region| format!("export AWS_REGION={region} AWS_DEFAULT_REGION={region}\n"));
     let profile =
@@ -101,7 +105,11 @@ fn head(setup: &Setup, purpose: &str, variables: &[(&str, String)]) -> String {
 }
 
 /// Returns the addresses of the hosts, or of the witnesses, that only the `earlier` configurations have.
-fn former_hosts(blueprint: &Blueprint, earlier: &[Setup], are_witnesses: bool) -> Vec<Ipv4Addr> {
+fn former_hosts(
+    blueprint: &ClusterBlueprint,
+    earlier: &[ClusterSetup],
+    are_witnesses: bool,
+) -> Vec<Ipv4Addr> {
     let mut addresses = BTreeSet::new();
     for old in earlier.iter().flat_map(|setup| &setup.blueprint.hosts) {
         if old.is_witness == are_witnesses && !blueprint.hosts.iter().any(|host| host.address == old.address)
@@ -112,7 +120,7 @@ fn former_hosts(blueprint: &Blueprint, earlier: &[Setup], are_witnesses: bool) -
     Vec::from_iter(addresses)
 }
 
-fn former_vips(blueprint: &Blueprint, earlier: &[Setup]) -> Vec<Vip> {
+fn former_vips(blueprint: &ClusterBlueprint, earlier: &[ClusterSetup]) -> Vec<Vip> {
     let all: BTreeSet<Vip> = earlier.iter().flat_map(|setup| &setup.blueprint.vips).copied().collect();
     all.into_iter().filter(|vip| !blueprint.vips.contains(vip)).collect()
 }
@@ -128,36 +136,36 @@ fn creating_tag(config: &Config) -> String {
 /// What the members' role needs. `MEMBER` stands for each member's interface. `aws.sh` looks those up whenever it runs,
 /// so that the policy follows a replaced host.
 #[derive(Default)]
-struct Permissions {
+struct MemberIamPermissions {
     policy: String,
     /// The same permissions, one in each line, which a shell can compare.
     grants: String,
 }
 
-impl Permissions {
-    fn of(setup: &Setup, config: &Config) -> Result<Self, Error> {
-        let mut texts = iam_policy::texts(&Policies { routes: None, ..policies(setup, config) })?;
+impl MemberIamPermissions {
+    fn of(setup: &ClusterSetup, config: &Config) -> Result<Self, CliError> {
+        let mut texts = iam_policy::texts(&IamPolicySet { routes: None, ..policies(setup, config) })?;
         texts.instance = texts.instance.replace("network-interface/*", "network-interface/MEMBER");
-        let lines: Vec<String> = iam_policy::grants(&texts).iter().map(Grant::line).collect();
+        let lines: Vec<String> = iam_policy::grants(&texts).iter().map(IamGrant::line).collect();
         Ok(Self { policy: texts.instance, grants: lines.join("\n") })
     }
 }
 
 /// Returns the configuration of the first member that is not a witness. Any such member will do, because they all need
 /// the same IAM policy.
-fn configuration(setup: &Setup) -> Result<Config, Error> {
+fn configuration(setup: &ClusterSetup) -> Result<Config, CliError> {
     let blueprint = &setup.blueprint;
     let first =
         blueprint.hosts.iter().find(|host| !host.is_witness).map_or(&blueprint.cluster, |host| &host.name);
-    blueprint.check(first).map_err(Error::bug)
+    blueprint.check(first).map_err(CliError::bug)
 }
 
 fn admin_port(config: &Config) -> u16 {
     config.admin_listen.map_or(ADMIN_PORT, |address| address.port())
 }
 
-fn policies(setup: &Setup, config: &Config) -> Policies {
-    config.iam_policies(&Whereabouts {
+fn policies(setup: &ClusterSetup, config: &Config) -> IamPolicySet {
+    config.iam_policies(&ArnComponents {
         region: setup.region.clone(),
         account: setup.account.clone(),
         host_account: setup.host_account.clone().or_else(|| setup.account.clone()),
@@ -167,7 +175,7 @@ fn policies(setup: &Setup, config: &Config) -> Policies {
 
 /// Returns `config` plus the route tables and Elastic IPs of the `earlier` configurations. Hosts keep managing those
 /// resources until they are reinstalled.
-fn widened(config: &Config, earlier: &[Setup]) -> Config {
+fn widened(config: &Config, earlier: &[ClusterSetup]) -> Config {
     let mut wide = config.clone();
     for old in earlier.iter().filter_map(|setup| configuration(setup).ok()) {
         add(&mut wide.aws.route_tables, &old.aws.route_tables);
@@ -178,25 +186,27 @@ fn widened(config: &Config, earlier: &[Setup]) -> Config {
 }
 
 /// Returns true if the `aws.sh` generated for `one` also provides everything that `other` needs.
-pub(super) fn covers(one: &Setup, other: &Setup) -> bool {
+pub(super) fn covers(one: &ClusterSetup, other: &ClusterSetup) -> bool {
     needs(other).is_subset(&needs(one))
 }
 
 /// Identifies what `setup` needs of AWS.
-pub(super) fn id(setup: &Setup) -> u32 {
+pub(super) fn id(setup: &ClusterSetup) -> u32 {
     crc32fast::hash(Vec::from_iter(needs(setup)).join("\n").as_bytes())
 }
 
 /// Returns true if `dir` has the `aws.sh` for `setup`, with line ends that a shell can read.
-pub(super) fn is_written(dir: &Path, setup: &Setup) -> bool {
+pub(super) fn is_written(dir: &Path, setup: &ClusterSetup) -> bool {
     let script = vipd_config::file::read_to_string(dir.join(AWS_SCRIPT)).unwrap_or_default();
     script.contains(&format!("\nneeds_id={}\n", id(setup)))
 }
 
 /// Returns the items that `aws.sh` has to set up. The permissions name the route tables and the Elastic IPs.
-fn needs(setup: &Setup) -> BTreeSet<String> {
+fn needs(setup: &ClusterSetup) -> BTreeSet<String> {
     let blueprint = &setup.blueprint;
-    let host = |host: &Host| format!("{} {}", if host.is_witness { "witness" } else { "host" }, host.address);
+    let host = |host: &BlueprintHost| {
+        format!("{} {}", if host.is_witness { "witness" } else { "host" }, host.address)
+    };
     let mut needs: BTreeSet<String> = blueprint.hosts.iter().map(host).collect();
     needs.insert(format!("peers {}", blueprint.peer_port()));
     needs.extend(blueprint.vips.iter().map(|vip| format!("vip {vip}")));
@@ -207,13 +217,13 @@ fn needs(setup: &Setup) -> BTreeSet<String> {
     if let Ok(config) = configuration(setup) {
         needs.extend(setup.operators.iter().map(|cidr| format!("operators {cidr} {}", admin_port(&config))));
         let policies = iam_policy::texts(&policies(setup, &config)).unwrap_or_default();
-        needs.extend(iam_policy::grants(&policies).iter().map(Grant::line));
+        needs.extend(iam_policy::grants(&policies).iter().map(IamGrant::line));
     }
     needs
 }
 
 /// Returns a warning for each thing that `aws.sh` cannot set up for this cluster.
-pub(super) fn warnings(setup: &Setup) -> Vec<String> {
+pub(super) fn warnings(setup: &ClusterSetup) -> Vec<String> {
     let Ok(config) = configuration(setup) else { return Vec::new() };
     let mut warnings = Vec::new();
     let size = serde_json::to_string(&policies(setup, &config).instance).map_or(0, |text| text.len());

@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use vipctl_common::error::Error;
-use vipd_config::Document;
-use vipd_config::bundle::{Blueprint, Host};
+use vipctl_common::error::CliError;
+use vipd_config::ConfigDocument;
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
 use vipd_model::{Name, RouteTableId};
 
 use super::cidr::Cidr;
-use super::discovery::{self, Cli, Sought, Vpc};
+use super::discovery::{self, AwsCli, DiscoveredVpc, HostLookup};
 
 /// The longest prefix that leaves room for a VPC's id in the 64 characters of a role's name.
 const NAME_MAX: usize = 42;
@@ -19,9 +19,9 @@ const NAME_MAX: usize = 42;
 /// A cluster's configuration, including the values that were discovered in AWS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Setup {
+pub(super) struct ClusterSetup {
     #[serde(rename = "group")]
-    pub blueprint: Blueprint,
+    pub blueprint: ClusterBlueprint,
     pub region: Option<String>,
     /// The profile of the AWS CLI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,14 +44,14 @@ pub(super) struct Setup {
     /// The home zone and member of each route table, for zonal routing. A table has an entry only if all its subnets
     /// are in one zone and that zone has a member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub homes: BTreeMap<RouteTableId, Home>,
+    pub homes: BTreeMap<RouteTableId, RouteTableHome>,
 }
 
 /// The zone that contains all subnets of a route table, and a member in that zone. `aws.sh` points the table's new
 /// routes to this member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Home {
+pub(super) struct RouteTableHome {
     pub zone: String,
     pub member: Name,
 }
@@ -63,7 +63,7 @@ pub(super) struct NewHost {
     pub is_witness: bool,
 }
 
-impl Setup {
+impl ClusterSetup {
     /// Returns `0.0.0.0/0` if the cluster has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
     pub(super) fn everywhere(&self) -> BTreeSet<IpNet> {
         let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
@@ -81,22 +81,26 @@ impl Setup {
         self.clients.iter().map(|cidr| cidr.0).chain(self.opened()).collect()
     }
 
-    pub(super) fn cli(&self) -> Cli {
-        Cli { region: self.region.clone(), profile: self.profile.clone() }
+    pub(super) fn cli(&self) -> AwsCli {
+        AwsCli { region: self.region.clone(), profile: self.profile.clone() }
     }
 
     /// Reads the VPC of the cluster's hosts.
-    pub(super) fn find_vpc(&self) -> Result<Vpc, Error> {
+    pub(super) fn find_vpc(&self) -> Result<DiscoveredVpc, CliError> {
         self.find_vpc_with(&[], Some(self))
     }
 
-    pub(super) fn find_vpc_with(&self, new: &[NewHost], last: Option<&Self>) -> Result<Vpc, Error> {
+    pub(super) fn find_vpc_with(
+        &self,
+        new: &[NewHost],
+        last: Option<&Self>,
+    ) -> Result<DiscoveredVpc, CliError> {
         let known = self.blueprint.hosts.iter().map(|host| (host.address, host.is_witness));
         let all = known.chain(new.iter().map(|host| (host.address, host.is_witness)));
         let sought = |(address, is_witness)| {
             let is_member =
                 last.is_some_and(|last| last.blueprint.hosts.iter().any(|host| host.address == address));
-            Sought { address, is_witness, may_be_gone: is_member }
+            HostLookup { address, is_witness, may_be_gone: is_member }
         };
         let mut vpc =
             discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())?;
@@ -109,7 +113,7 @@ impl Setup {
 
     /// Returns the member that most of the cluster's routes point to. If no route points to a member, the Elastic IPs are
     /// counted instead. Returns `None` if no member has either, or if the routing is zonal, which hides the owner.
-    pub(super) fn owner(&self, vpc: &Vpc) -> Option<Name> {
+    pub(super) fn owner(&self, vpc: &DiscoveredVpc) -> Option<Name> {
         let blueprint = &self.blueprint;
         if blueprint.is_zonal {
             return None;
@@ -123,12 +127,12 @@ impl Setup {
             let found = vpc.elastic_ips(&blueprint.elastic_ips).unwrap_or_default();
             targets.extend(found.iter().filter_map(|ip| vpc.host_with(ip.network_interface_id.as_ref()?)));
         }
-        let share = |host: &&Host| targets.iter().filter(|target| **target == host.address).count();
+        let share = |host: &&BlueprintHost| targets.iter().filter(|target| **target == host.address).count();
         blueprint.hosts.iter().filter(|host| share(host) > 0).max_by_key(share).map(|host| host.name.clone())
     }
 
     pub(super) fn empty(cluster: Name) -> Self {
-        let blueprint = Blueprint {
+        let blueprint = ClusterBlueprint {
             cluster,
             hosts: vec![],
             vips: vec![],
@@ -138,7 +142,7 @@ impl Setup {
             is_zonal: false,
             peer_port: None,
             service_ports: vec![],
-            settings: Document::default(),
+            settings: ConfigDocument::default(),
         };
         Self {
             blueprint,
@@ -159,7 +163,7 @@ impl Setup {
 
 /// Returns the name of what belongs to the cluster in AWS. `aws.sh` appends the VPC's id, because IAM is global, and another
 /// VPC may have a cluster of the same name.
-pub(super) fn aws_name(blueprint: &Blueprint) -> String {
+pub(super) fn aws_name(blueprint: &ClusterBlueprint) -> String {
     format!("vipd-{}", blueprint.cluster).chars().take(NAME_MAX).collect()
 }
 

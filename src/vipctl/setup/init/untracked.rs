@@ -1,21 +1,21 @@
 //! The option `--untracked`, which ends the connection tracking by opening the service's ports to every address. The
 //! operator still means only the clients, so the option must never open a port to the internet.
 
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render::words;
 
-use super::discovery::Vpc;
-use super::exposure::Exposure;
-use super::setup::Setup;
+use super::discovery::DiscoveredVpc;
+use super::exposure::InternetExposure;
+use super::setup::ClusterSetup;
 
 /// Refuses `setup` unless its open rules are known to expose nothing. `last` is the configuration of the previous run.
 /// `vpc` is an `Err` with the reason if it was not read, and `dir` is quoted for a shell.
 pub(super) fn check(
-    setup: &Setup,
-    last: Option<&Setup>,
-    vpc: Result<&Vpc, &str>,
+    setup: &ClusterSetup,
+    last: Option<&ClusterSetup>,
+    vpc: Result<&DiscoveredVpc, &str>,
     dir: &str,
-) -> Result<(), Error> {
+) -> Result<(), CliError> {
     let opened = setup.opened();
     if opened.is_empty() {
         return Ok(());
@@ -23,14 +23,14 @@ pub(super) fn check(
     let unknown = |why: &str| {
         let cause =
             format!("setup.untracked needs a check for public addresses, and EC2 was not read: {why}");
-        Error::new(
-            Kind::Refused,
+        CliError::new(
+            CliErrorKind::Refused,
             cause,
             "run this again without --offline, with credentials that may read the VPC",
         )
     };
     let exposure =
-        Exposure::read(setup, vpc.map_err(unknown)?).map_err(|error| unknown(&error.to_string()))?;
+        InternetExposure::read(setup, vpc.map_err(unknown)?).map_err(|error| unknown(&error.to_string()))?;
     let exposed = exposure.to(&opened);
     if !exposed.is_empty() {
         let cause = format!(
@@ -46,7 +46,7 @@ pub(super) fn check(
         } else {
             "do without untracked, and measure a move with vipctl drill".to_owned()
         };
-        return Err(Error::new(Kind::Refused, cause, next));
+        return Err(CliError::new(CliErrorKind::Refused, cause, next));
     }
     exposure.subnets_unread.map_or(Ok(()), |error| Err(unknown(&error.to_string())))
 }

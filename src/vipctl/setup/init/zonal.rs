@@ -1,12 +1,12 @@
 //! Determines which member will serve each route table under zonal routing.
 
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 
-use super::discovery::Vpc;
-use super::setup::{Home, Setup};
+use super::discovery::DiscoveredVpc;
+use super::setup::{ClusterSetup, RouteTableHome};
 
 /// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
-pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
+pub(super) fn find_homes(setup: &mut ClusterSetup, vpc: &DiscoveredVpc) -> Vec<String> {
     let blueprint = &setup.blueprint;
     if !blueprint.is_zonal || blueprint.route_tables.is_empty() {
         return Vec::new();
@@ -27,10 +27,10 @@ pub(super) fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
             // A table without subnets has no clients.
             [] => {}
             [zone] => {
-                let is_local = |host: &&Host| !host.is_witness && vpc.zones.get(&host.address).is_some_and(|own| own == zone);
+                let is_local = |host: &&BlueprintHost| !host.is_witness && vpc.zones.get(&host.address).is_some_and(|own| own == zone);
                 match blueprint.hosts.iter().find(is_local) {
                     Some(host) => {
-                        setup.homes.insert(table.clone(), Home { zone: zone.to_owned(), member: host.name.clone() });
+                        setup.homes.insert(table.clone(), RouteTableHome { zone: zone.to_owned(), member: host.name.clone() });
                     }
                     None => warnings.push(format!(
                         "the clients of {table} will cross zones, because no member in {zone} has HAProxy: add one there"

@@ -5,17 +5,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::replace;
 
-pub(super) struct Change {
+pub(super) struct FileChange {
     pub path: PathBuf,
     bytes: Vec<u8>,
     mode: u32,
     group: Option<u32>,
 }
 
-impl Change {
+impl FileChange {
     pub(super) fn public(path: impl Into<PathBuf>, text: &str) -> Self {
         Self { path: path.into(), bytes: text.into(), mode: 0o644, group: None }
     }
@@ -53,15 +53,15 @@ impl Change {
     }
 
     /// Returns a change that would restore the file to its current state, or `None` if it is missing.
-    fn undoing(&self) -> Result<Option<Self>, Error> {
+    fn undoing(&self) -> Result<Option<Self>, CliError> {
         let path = self.path.clone();
         match vipd_config::file::read(&path).and_then(|bytes| Ok((bytes, std::fs::metadata(&path)?))) {
             Ok((bytes, file)) => {
                 Ok(Some(Self { path, bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) }))
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(Error::new(
-                Kind::Failed,
+            Err(error) => Err(CliError::new(
+                CliErrorKind::Failed,
                 format!(
                     "{} cannot be read, so a failed installation could not restore it: {error}",
                     path.display()
@@ -71,7 +71,7 @@ impl Change {
         }
     }
 
-    fn write(&self) -> Result<(), Error> {
+    fn write(&self) -> Result<(), CliError> {
         // Ignore an error here, because `replace` then fails too and reports the cause.
         let _ = self.path.parent().map(std::fs::create_dir_all);
         replace(&self.path, &self.bytes, self.mode, self.group)
@@ -87,9 +87,13 @@ pub(super) fn is_blank(path: &Path) -> bool {
 }
 
 /// Writes the files and calls `then`. Restores the old files if anything fails.
-pub(super) fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-    let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect::<Result<_, _>>()?;
-    let Err(mut error) = changes.iter().try_for_each(Change::write).and_then(|()| then()) else {
+pub(super) fn apply(
+    changes: &[FileChange],
+    then: impl FnOnce() -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let undoings: Vec<Option<FileChange>> =
+        changes.iter().map(FileChange::undoing).collect::<Result<_, _>>()?;
+    let Err(mut error) = changes.iter().try_for_each(FileChange::write).and_then(|()| then()) else {
         return Ok(());
     };
     for (change, undoing) in changes.iter().zip(undoings) {
@@ -105,17 +109,17 @@ pub(super) fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>
 }
 
 /// Copies of the new files in a private directory, so that they can be checked before anything changes.
-pub(super) struct Stage {
+pub(super) struct StagedFiles {
     /// `(real path, staged path)` for each file.
     paths: Vec<(PathBuf, PathBuf)>,
     _dir: TempDir,
 }
 
-impl Stage {
-    pub(super) fn new(changes: &[Change]) -> Result<Self, Error> {
+impl StagedFiles {
+    pub(super) fn new(changes: &[FileChange]) -> Result<Self, CliError> {
         let dir = tempfile::tempdir().map_err(|error| {
-            Error::new(
-                Kind::Failed,
+            CliError::new(
+                CliErrorKind::Failed,
                 format!("no temporary directory can be made: {error}"),
                 "make room in /tmp, or set TMPDIR",
             )
@@ -154,8 +158,9 @@ mod tests {
         let (new, unreadable) = (dir.path().join("new"), dir.path().join("unreadable"));
         // A symlink to itself is unreadable even for root.
         std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
-        let changes = [Change::public(&new, "a"), Change::public(&unreadable, "b")];
-        let error = apply(&changes, || Err(Error::new(Kind::Failed, "vipd did not start", ""))).unwrap_err();
+        let changes = [FileChange::public(&new, "a"), FileChange::public(&unreadable, "b")];
+        let error = apply(&changes, || Err(CliError::new(CliErrorKind::Failed, "vipd did not start", "")))
+            .unwrap_err();
         assert!(unreadable.is_symlink() && !new.exists());
         assert!(error.cause.contains("unreadable cannot be read"), "{}", error.cause);
     }

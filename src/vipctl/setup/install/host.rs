@@ -10,15 +10,15 @@ use nix::unistd::Group;
 use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::advice::CANNOT_START;
-use vipctl_common::error::{Error, Kind};
 use vipd_config::HealthConfig;
-use vipd_config::bundle::Bundle;
-use vipd_doctor_checks::finding::Level;
-use vipd_doctor_checks::host::{self, Root};
+use vipd_config::bundle::InstallBundle;
+use vipd_doctor_checks::finding::FindingLevel;
+use vipd_doctor_checks::host::{self, FilesystemRoot};
 use vipd_doctor_checks::{haproxy, health};
 use vipd_model::Vip;
-use vipd_net::survey::{self, Network};
+use vipd_net::survey::{self, HostNetworkSnapshot};
 
 /// How long HAProxy's socket may take to answer.
 const SOCKET_WAIT: Duration = Duration::from_secs(2);
@@ -33,15 +33,16 @@ const UNIT_GROUPS: [&str; 3] = ["haproxy", "vipd-tls", "vipd-view"];
 const NOBODY: u32 = 65_534;
 
 /// Checks that the bundle is for this host, and that this process may install it.
-pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
+pub(super) async fn check(bundle: &InstallBundle) -> Result<HostNetworkSnapshot, CliError> {
     let network = survey::network().await.map_err(|error| {
-        Error::new(
-            Kind::Failed,
+        CliError::new(
+            CliErrorKind::Failed,
             format!("this host's addresses and ports cannot be listed: {error}"),
             "modprobe tcp_diag",
         )
     })?;
-    let is_here = |host: &&vipd_config::bundle::Host| network.addresses.contains(&host.address.into());
+    let is_here =
+        |host: &&vipd_config::bundle::BlueprintHost| network.addresses.contains(&host.address.into());
     if let Some(host) = bundle.blueprint.host(&bundle.member).filter(|host| !is_here(host)) {
         let cause = format!(
             "the bundle is for {} at {}, and this host does not have that address",
@@ -51,18 +52,27 @@ pub(super) async fn check(bundle: &Bundle) -> Result<Network, Error> {
             Some(here) => format!("take {}.bundle", here.name),
             None => format!("run this on {}", host.address),
         };
-        return Err(Error::new(Kind::Refused, cause, next));
+        return Err(CliError::new(CliErrorKind::Refused, cause, next));
     }
     if !rustix::process::geteuid().is_root() {
-        return Err(Error::new(Kind::Refused, "only root may install a member", "run it with sudo"));
+        return Err(CliError::new(
+            CliErrorKind::Refused,
+            "only root may install a member",
+            "run it with sudo",
+        ));
     }
     Ok(network)
 }
 
 /// Returns the id of the Unix group that may read the member's private key.
-pub(super) fn key_group() -> Result<u32, Error> {
-    let missing =
-        || Error::new(Kind::Refused, "this host has no group vipd-tls", "install the package of vipd first");
+pub(super) fn key_group() -> Result<u32, CliError> {
+    let missing = || {
+        CliError::new(
+            CliErrorKind::Refused,
+            "this host has no group vipd-tls",
+            "install the package of vipd first",
+        )
+    };
     group_id("vipd-tls").ok_or_else(missing)
 }
 
@@ -71,17 +81,19 @@ pub(super) fn group_id(name: &str) -> Option<u32> {
 }
 
 /// Fails if HAProxy would not accept connections to the VIPs. Less serious findings are returned as warnings.
-pub(super) fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
-    let root = Root::new("/");
+pub(super) fn check_haproxy(network: &HostNetworkSnapshot, vips: &[Vip]) -> Result<Vec<String>, CliError> {
+    let root = FilesystemRoot::new("/");
     let mut warnings = Vec::new();
     let files = as_vipd(|| haproxy::unknown_under_unit(&root)).flatten();
     for found in
         haproxy::bind(&root, network, vips).into_iter().chain(files).chain(host::rp_filter(&root, vips))
     {
         match found.level {
-            Level::Fail => return Err(Error::new(Kind::Refused, found.finding, found.mend)),
-            Level::Warn => warnings.push(format!("{}: {}", found.finding, found.mend)),
-            Level::Ok => {}
+            FindingLevel::Fail => {
+                return Err(CliError::new(CliErrorKind::Refused, found.finding, found.mend));
+            }
+            FindingLevel::Warn => warnings.push(format!("{}: {}", found.finding, found.mend)),
+            FindingLevel::Ok => {}
         }
     }
     Ok(warnings)
@@ -102,10 +114,10 @@ fn as_vipd<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
 
 /// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly
 /// bind the secondary addresses that the Elastic IPs map to. Only a running vipd knows those addresses.
-pub(super) fn missing_wildcard(network: &Network) -> Option<String> {
+pub(super) fn missing_wildcard(network: &HostNetworkSnapshot) -> Option<String> {
     let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
-    let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);
-    findings.iter().any(|found| found.level == Level::Fail).then(|| {
+    let findings = haproxy::bind(&FilesystemRoot::new("/"), network, &[arbitrary]);
+    findings.iter().any(|found| found.level == FindingLevel::Fail).then(|| {
         "HAProxy binds no wildcard address, and the Elastic IPs arrive on this host's secondary addresses: write \
          bind *:PORT in haproxy.cfg"
             .to_owned()
@@ -114,7 +126,7 @@ pub(super) fn missing_wildcard(network: &Network) -> Option<String> {
 
 /// Returns a warning if the operator still has to set `health.required_backends`. Only the first member with HAProxy warns,
 /// so that a rollout shows the warning once.
-pub(super) async fn undeclared_backends(bundle: &Bundle, config: &HealthConfig) -> Option<String> {
+pub(super) async fn undeclared_backends(bundle: &InstallBundle, config: &HealthConfig) -> Option<String> {
     if bundle.blueprint.hosts.iter().find(|host| !host.is_witness)?.name != bundle.member {
         return None;
     }
@@ -123,8 +135,9 @@ pub(super) async fn undeclared_backends(bundle: &Bundle, config: &HealthConfig) 
 }
 
 /// Returns the first HAProxy runtime socket that responds and is accessible to vipd's systemd unit.
-pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
-    let candidates = named.map_or_else(|| haproxy::sockets(&Root::new("/")), |path| vec![path.to_owned()]);
+pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, CliError> {
+    let candidates =
+        named.map_or_else(|| haproxy::sockets(&FilesystemRoot::new("/")), |path| vec![path.to_owned()]);
     let mut problems = Vec::new();
     for path in candidates {
         match try_socket(&path).await {
@@ -147,7 +160,7 @@ pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, Error>
         "add this line to the section global of haproxy.cfg, reload or start HAProxy{naming}: stats socket {path} group \
          haproxy mode 660 level user"
     );
-    Err(Error::new(Kind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next))
+    Err(CliError::new(CliErrorKind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next))
 }
 
 /// Returns a path in `dir` for a new socket. An existing socket will not do, because it keeps its mode and its group
@@ -180,23 +193,23 @@ async fn try_socket(path: &str) -> Result<(), String> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(super) enum SystemdUnitState {
     Running,
     /// systemd keeps trying to start vipd.
     Starting,
     Stopped,
 }
 
-pub(super) fn unit() -> Unit {
+pub(super) fn unit() -> SystemdUnitState {
     match systemctl(&["show", "--property=ActiveState", "--value", "vipd"]).unwrap_or_default().trim() {
-        "active" | "reloading" => Unit::Running,
-        "activating" => Unit::Starting,
-        _ => Unit::Stopped,
+        "active" | "reloading" => SystemdUnitState::Running,
+        "activating" => SystemdUnitState::Starting,
+        _ => SystemdUnitState::Stopped,
     }
 }
 
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
-pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
+pub(super) fn activate(verb: &'static str) -> Result<(), CliError> {
     let steps = || {
         // As in the unit's own check, this variable says that vipd runs and needs nothing new from the host.
         let main_pid = (verb == "reload").then_some(("MAINPID", "0"));
@@ -206,8 +219,8 @@ pub(super) fn activate(verb: &'static str) -> Result<(), Error> {
         systemctl(&["enable", "vipd"]).map(drop)
     };
     steps().map_err(|why| {
-        Error::new(
-            Kind::Failed,
+        CliError::new(
+            CliErrorKind::Failed,
             format!("{why}; the files are put back"),
             "journalctl -u vipd -n 30 shows more",
         )
@@ -237,16 +250,16 @@ fn start(verb: &'static str) -> Result<(), String> {
 
 /// Returns vipd to its earlier state after a failed installation. Errors are ignored, because the
 /// installation's error is the one to report.
-pub(super) fn restore(before: Unit) {
+pub(super) fn restore(before: SystemdUnitState) {
     // A vipd that could not start may not have exited yet.
-    if before == Unit::Stopped || unit() != Unit::Running {
+    if before == SystemdUnitState::Stopped || unit() != SystemdUnitState::Running {
         let _ = systemctl(&["stop", "vipd"]);
     }
     let _ = systemctl(&["reset-failed", "vipd"]);
     let _ = match before {
-        Unit::Running => systemctl(&["start", "vipd"]),
-        Unit::Starting => systemctl(&["start", "--no-block", "vipd"]),
-        Unit::Stopped => return,
+        SystemdUnitState::Running => systemctl(&["start", "vipd"]),
+        SystemdUnitState::Starting => systemctl(&["start", "--no-block", "vipd"]),
+        SystemdUnitState::Stopped => return,
     };
 }
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use vipctl_common::error::{Error, Kind};
-use vipd_config::bundle::{Bundle, SIGNATURE};
-use vipd_config::{Config, Document, InForce, KeyChange};
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_config::bundle::{InstallBundle, SIGNATURE};
+use vipd_config::{ActiveConfig, Config, ConfigDocument, ConfigKeyChange};
 
 use super::changes;
 
@@ -16,23 +16,23 @@ pub(crate) const RECORD: &str = "/etc/vipd/vipd.toml.installed";
 
 pub(super) const SOCKET_KEY: &str = "health.haproxy_socket";
 
-pub(super) struct Installed {
+pub(super) struct InstalledConfig {
     /// The validated configuration, or `None` if vipd would reject the file.
     pub config: Option<Config>,
     /// The parsed TOML document, or the parse error.
-    document: Result<Document, String>,
+    document: Result<ConfigDocument, String>,
     /// The configuration before any local edits, if it is known.
-    original: Option<Document>,
+    original: Option<ConfigDocument>,
     /// Whether `vipd.toml` is byte-for-byte identical to the copy at `RECORD`.
     is_untouched: bool,
     /// Whether `vipctl install` has never written the file, as in a cluster that `vipctl init` takes over.
     is_foreign: bool,
 }
 
-impl Installed {
+impl InstalledConfig {
     /// Reads the installed `vipd.toml`. `None` if the file is missing, or has only the package's comments. Fails if the
     /// file belongs to another member. An invalid file is an error too, unless `is_replaced` is set.
-    pub(super) fn read(bundle: &Bundle, is_replaced: bool) -> Result<Option<Self>, Error> {
+    pub(super) fn read(bundle: &InstallBundle, is_replaced: bool) -> Result<Option<Self>, CliError> {
         let path = Path::new(CONFIGURATION);
         if changes::is_blank(path) {
             return Ok(None);
@@ -42,17 +42,25 @@ impl Installed {
             Ok(config) => Some(same_member(config, bundle)?),
             Err(_) if is_replaced => None,
             Err(error) => {
-                return Err(Error::new(Kind::Refused, error.to_string(), "correct it, or add --replace-all"));
+                return Err(CliError::new(
+                    CliErrorKind::Refused,
+                    error.to_string(),
+                    "correct it, or add --replace-all",
+                ));
             }
         };
         let bytes = vipd_config::file::read(path).map_err(|error| {
-            Error::new(Kind::Failed, format!("{CONFIGURATION} cannot be read: {error}"), "move it away")
+            CliError::new(
+                CliErrorKind::Failed,
+                format!("{CONFIGURATION} cannot be read: {error}"),
+                "move it away",
+            )
         })?;
         let record = vipd_config::file::read(RECORD).ok();
         let mut installed = Self {
             config,
-            document: Document::parse(&bytes, CONFIGURATION).map_err(|error| error.to_string()),
-            original: record.as_ref().and_then(|record| Document::parse(record, RECORD).ok()),
+            document: ConfigDocument::parse(&bytes, CONFIGURATION).map_err(|error| error.to_string()),
+            original: record.as_ref().and_then(|record| ConfigDocument::parse(record, RECORD).ok()),
             is_foreign: record.is_none() && !bytes.starts_with(SIGNATURE.as_bytes()),
             is_untouched: record == Some(bytes),
         };
@@ -68,24 +76,28 @@ impl Installed {
         self.document.as_ref().ok()?.get(SOCKET_KEY)?.as_str()
     }
 
-    pub(super) fn changes_to(&self, wanted: &Document) -> Vec<KeyChange> {
+    pub(super) fn changes_to(&self, wanted: &ConfigDocument) -> Vec<ConfigKeyChange> {
         self.document.as_ref().map_or_default(|document| document.changes_to(wanted))
     }
 
     /// Returns true if the bundle would change no key.
-    pub(super) fn has_settings_of(&self, bundle: &Bundle) -> bool {
+    pub(super) fn has_settings_of(&self, bundle: &InstallBundle) -> bool {
         self.changes_to(&bundle.blueprint.document(&bundle.member, self.haproxy_socket())).is_empty()
     }
 
     /// Returns how `wanted` differs from the last installed bundle, apart from any local edits.
-    pub(super) fn rollout_changes(&self, wanted: &Document) -> Vec<KeyChange> {
+    pub(super) fn rollout_changes(&self, wanted: &ConfigDocument) -> Vec<ConfigKeyChange> {
         self.original.as_ref().map_or_else(|| self.changes_to(wanted), |original| original.changes_to(wanted))
     }
 
     /// Returns the local edits that installing `wanted` would undo. Unless `may_discard` is set, fails if there are any
     /// such edits or if the file cannot be parsed. If the original configuration is unknown, every value counts as an
     /// edit.
-    pub(super) fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
+    pub(super) fn edits_lost(
+        &self,
+        wanted: &ConfigDocument,
+        may_discard: bool,
+    ) -> Result<Vec<ConfigKeyChange>, CliError> {
         let original = self.original.clone().unwrap_or_default();
         let mut lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
         // Nobody has deleted the keys that a foreign file lacks. Counting them would force `--discard-edits` on the
@@ -107,13 +119,18 @@ impl Installed {
                 )
             }
         };
-        Err(Error::new(Kind::Refused, cause, format!("{next}, or add --discard-edits. Nothing was changed")))
+        Err(CliError::new(
+            CliErrorKind::Refused,
+            cause,
+            format!("{next}, or add --discard-edits. Nothing was changed"),
+        ))
     }
 
     /// Whether applying `wanted` needs a restart instead of a reload. `wanted` is also compared with the unedited
     /// configuration, because vipd may never have loaded a local edit.
     pub(super) fn needs_restart_for(&self, wanted: &Config) -> bool {
-        let differs = |old: Config| !InForce::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty();
+        let differs =
+            |old: Config| !ActiveConfig::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty();
         let original = self.original.as_ref().map(ToString::to_string);
         let original = original.and_then(|text| Config::parse_for_another_host(text.as_bytes(), RECORD).ok());
         self.config.clone().is_none_or(differs) || original.is_some_and(differs)
@@ -129,7 +146,7 @@ impl Installed {
     }
 }
 
-fn same_member(config: Config, bundle: &Bundle) -> Result<Config, Error> {
+fn same_member(config: Config, bundle: &InstallBundle) -> Result<Config, CliError> {
     let (cluster, member) = (&bundle.blueprint.cluster, &bundle.member);
     if (&config.cluster, &config.member) == (cluster, member) {
         return Ok(config);
@@ -142,5 +159,5 @@ fn same_member(config: Config, bundle: &Bundle) -> Result<Config, Error> {
         "to give that member up, remove it from its cluster, stop vipd, and delete {CONFIGURATION} and the contents of {}",
         config.data_dir.display()
     );
-    Err(Error::new(Kind::Refused, cause, next))
+    Err(CliError::new(CliErrorKind::Refused, cause, next))
 }

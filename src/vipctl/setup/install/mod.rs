@@ -17,19 +17,19 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_common::console::{self, Output};
-use vipctl_common::error::{Error, Kind};
+use vipctl_common::console::{self, OutputFormat};
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{duration, render};
-use vipd_config::bundle::{self, Bundle, BundleError};
-use vipd_config::{Config, Document, KeyChange};
-use vipd_net::survey::Network;
-use vipd_transport::tls::{Credentials, Files, describe};
+use vipd_config::bundle::{self, BundleError, InstallBundle};
+use vipd_config::{Config, ConfigDocument, ConfigKeyChange};
+use vipd_net::survey::HostNetworkSnapshot;
+use vipd_transport::tls::{TlsCredentials, TlsFilePaths, describe};
 
-use self::changes::Change;
+use self::changes::FileChange;
 pub(crate) use self::installed::{CONFIGURATION, RECORD};
-use self::installed::{Installed, SOCKET_KEY};
-use self::revocations::ListUpdate;
-use self::running::Running;
+use self::installed::{InstalledConfig, SOCKET_KEY};
+use self::revocations::RevocationListUpdate;
+use self::running::RunningDaemon;
 
 /// The path and text of a systemd drop-in for witnesses. It removes `haproxy` from the unit's supplementary groups,
 /// because that Unix group may not exist on a witness.
@@ -49,7 +49,7 @@ Examples:
   ssh 10.0.1.10 sudo vipctl install - < edge/az-a.bundle
   ssh 10.0.1.10 sudo vipctl install --replace-all --dry-run - < edge/az-a.bundle
   vipctl install --replace az-a.bundle && rm az-a.bundle")]
-pub struct Arguments {
+pub struct InstallArguments {
     /// The bundle, or - for standard input. It may contain the member's key
     #[arg(value_name = "BUNDLE")]
     bundle: PathBuf,
@@ -77,13 +77,13 @@ pub struct Arguments {
 }
 
 #[derive(Serialize, Default)]
-struct Page {
+struct InstallOutput {
     member: String,
     dry_run: bool,
     /// The keys that change in the existing `vipd.toml`.
-    changes: Vec<KeyChange>,
+    changes: Vec<ConfigKeyChange>,
     /// The local edits that the installation discards.
-    discarded: Vec<KeyChange>,
+    discarded: Vec<ConfigKeyChange>,
     written: Vec<PathBuf>,
     /// `start`, `reload` or `restart`.
     action: &'static str,
@@ -92,24 +92,29 @@ struct Page {
     warnings: Vec<String>,
 }
 
-/// The changes that an installation will make. The summary for the user is kept separately, in `Page`.
-struct Plan {
+/// The changes that an installation will make. The summary for the user is kept separately, in `InstallOutput`.
+struct InstallPlan {
     config: Config,
-    files: Vec<Change>,
+    files: Vec<FileChange>,
     /// Whether applying the files requires a restart rather than a reload.
     needs_restart: bool,
 }
 
-pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+pub async fn run(arguments: &InstallArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let bundle = read(&arguments.bundle)?;
     let network = host::check(&bundle).await?;
-    let installed = Installed::read(&bundle, arguments.replace_all)?;
-    let mut page = Page { member: bundle.member.to_string(), dry_run: arguments.dry_run, ..Page::default() };
+    let installed = InstalledConfig::read(&bundle, arguments.replace_all)?;
+    let mut page = InstallOutput {
+        member: bundle.member.to_string(),
+        dry_run: arguments.dry_run,
+        ..InstallOutput::default()
+    };
     let unit = host::unit();
-    let was_running = unit == host::Unit::Running;
-    let running = Running::find(installed.as_ref().and_then(|installed| installed.config.as_ref())).await;
+    let was_running = unit == host::SystemdUnitState::Running;
+    let running =
+        RunningDaemon::find(installed.as_ref().and_then(|installed| installed.config.as_ref())).await;
     let mut plan = match &installed {
-        Some(installed @ Installed { config: Some(config), .. }) if !arguments.replace_all => {
+        Some(installed @ InstalledConfig { config: Some(config), .. }) if !arguments.replace_all => {
             keep_configuration(&bundle, installed, config, arguments, &mut page)?
         }
         _ => {
@@ -117,8 +122,8 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
             let plan =
                 write_configuration(&bundle, installed.as_ref(), arguments, &network, &mut page).await?;
             // vipd defers reloads until it has joined a cluster. Until then, only a restart applies changed files.
-            let is_stale = running.as_ref().map_or(!plan.files.is_empty(), Running::awaits_restart);
-            Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
+            let is_stale = running.as_ref().map_or(!plan.files.is_empty(), RunningDaemon::awaits_restart);
+            InstallPlan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
     };
     let mut revision = None;
@@ -150,7 +155,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     }
     // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
     // the wait fails.
-    if output == Output::Table {
+    if output == OutputFormat::Table {
         console::print(&summary(&page))?;
     }
     if let Some(limit) = arguments.wait
@@ -159,57 +164,57 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         running::wait_until_in_service(&plan.config, limit).await?;
     }
     match output {
-        Output::Json => console::print_json(&page)?,
-        Output::Table if installed.is_none() && !arguments.dry_run => {
+        OutputFormat::Json => console::print_json(&page)?,
+        OutputFormat::Table if installed.is_none() && !arguments.dry_run => {
             console::print("When all members are installed, check the cluster: vipctl doctor\n")?;
         }
-        Output::Table => {}
+        OutputFormat::Table => {}
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Plans new TLS files for a member that keeps its `vipd.toml`.
 fn keep_configuration(
-    bundle: &Bundle,
-    installed: &Installed,
+    bundle: &InstallBundle,
+    installed: &InstalledConfig,
     config: &Config,
-    arguments: &Arguments,
-    page: &mut Page,
-) -> Result<Plan, Error> {
+    arguments: &InstallArguments,
+    page: &mut InstallOutput,
+) -> Result<InstallPlan, CliError> {
     let mut files = tls_files(bundle, config, true, &mut page.warnings)?;
     files.retain(|change| !change.is_done());
     refuse_overwriting(&files, arguments)?;
     let wanted = bundle.blueprint.document(&bundle.member, installed.haproxy_socket());
     let keys: Vec<String> = installed.changes_to(&wanted).into_iter().map(|change| change.key).collect();
     if keys.is_empty() {
-        files.extend(Some(Change::public(RECORD, &text_of(&wanted))).filter(|record| !record.is_done()));
+        files.extend(Some(FileChange::public(RECORD, &text_of(&wanted))).filter(|record| !record.is_done()));
     } else {
         page.warnings.push(format!(
             "{CONFIGURATION} was kept, although it differs from the bundle in {}: to replace it, add --replace-all",
             keys.join(", ")
         ));
     }
-    Ok(Plan { config: config.clone(), files, needs_restart: false })
+    Ok(InstallPlan { config: config.clone(), files, needs_restart: false })
 }
 
 /// Plans a full installation, including `vipd.toml`. Fails if a local edit would be lost, unless `--discard-edits` is
 /// set.
 async fn write_configuration(
-    bundle: &Bundle,
-    installed: Option<&Installed>,
-    arguments: &Arguments,
-    network: &Network,
-    page: &mut Page,
-) -> Result<Plan, Error> {
+    bundle: &InstallBundle,
+    installed: Option<&InstalledConfig>,
+    arguments: &InstallArguments,
+    network: &HostNetworkSnapshot,
+    page: &mut InstallOutput,
+) -> Result<InstallPlan, CliError> {
     let document = document_for_this_host(bundle, installed, arguments, network, &mut page.warnings).await?;
     let text = text_of(&document);
     let config = Config::parse_for_another_host(text.as_bytes(), "the new vipd.toml")
         .map_err(|error| unusable(error.to_string()))?;
     check_tls_paths(&config, installed.and_then(|installed| installed.config.as_ref()))?;
 
-    let mut files = vec![Change::public(CONFIGURATION, &text)];
+    let mut files = vec![FileChange::public(CONFIGURATION, &text)];
     if config.is_witness() && host::group_id("haproxy").is_none() {
-        files.push(Change::public(WITNESS_DROP_IN.0, WITNESS_DROP_IN.1));
+        files.push(FileChange::public(WITNESS_DROP_IN.0, WITNESS_DROP_IN.1));
     }
     if !config.tls.insecure {
         files.extend(tls_files(bundle, &config, false, &mut page.warnings)?);
@@ -221,49 +226,49 @@ async fn write_configuration(
     let (ca, configuration) =
         (config.tls.ca.as_deref().filter(is_written), Some(Path::new(CONFIGURATION)).filter(is_written));
     // Write the backups first, so that nothing is lost even if the installation is interrupted.
-    let mut copies = Vec::from_iter(ca.and_then(|ca| Change::copy_of(ca, ".old")));
+    let mut copies = Vec::from_iter(ca.and_then(|ca| FileChange::copy_of(ca, ".old")));
     if let Some(installed) = installed {
         if !arguments.roll_back {
             revision::refuse_outdated(bundle, &installed.rollout_changes(&document))?;
         }
         page.changes = installed.changes_to(&document);
         page.discarded = installed.edits_lost(&document, arguments.discard_edits)?;
-        copies.extend(configuration.and_then(|path| Change::copy_of(path, &installed.suffix_of_copy())));
+        copies.extend(configuration.and_then(|path| FileChange::copy_of(path, &installed.suffix_of_copy())));
     }
     let needs_restart =
         ca.is_some() || installed.is_none_or(|installed| installed.needs_restart_for(&config));
-    let record = Some(Change::public(RECORD, &text)).filter(|record| !record.is_done());
-    Ok(Plan { files: copies.into_iter().chain(files).chain(record).collect(), config, needs_restart })
+    let record = Some(FileChange::public(RECORD, &text)).filter(|record| !record.is_done());
+    Ok(InstallPlan { files: copies.into_iter().chain(files).chain(record).collect(), config, needs_restart })
 }
 
-fn text_of(document: &Document) -> String {
+fn text_of(document: &ConfigDocument) -> String {
     format!("{}\n{document}", bundle::HEADER)
 }
 
-fn refuse_overwriting(files: &[Change], arguments: &Arguments) -> Result<(), Error> {
+fn refuse_overwriting(files: &[FileChange], arguments: &InstallArguments) -> Result<(), CliError> {
     let is_allowed = arguments.replace || arguments.replace_all;
     let Some(change) = files.iter().find(|change| change.overwrites() && !is_allowed) else { return Ok(()) };
     let cause = format!("{} exists, and differs from the bundle's", change.path.display());
     let next = "to renew this member's certificate, add --replace. To change its configuration too, add --replace-all";
-    Err(Error::new(Kind::Refused, cause, next))
+    Err(CliError::new(CliErrorKind::Refused, cause, next))
 }
 
 /// Fails if a member that votes would lose a CA. That would cut the member off, or bring a replaced CA back.
 fn refuse_losing_a_ca(
-    bundle: &Bundle,
-    installed: Option<&Installed>,
-    running: Option<&Running>,
-) -> Result<(), Error> {
+    bundle: &InstallBundle,
+    installed: Option<&InstalledConfig>,
+    running: Option<&RunningDaemon>,
+) -> Result<(), CliError> {
     let path = installed.and_then(|installed| installed.config.as_ref()?.tls.ca.as_ref());
-    let Some(path) = path.filter(|_| running.is_some_and(Running::is_voter)) else { return Ok(()) };
+    let Some(path) = path.filter(|_| running.is_some_and(RunningDaemon::is_voter)) else { return Ok(()) };
     let bundled = describe(bundle.ca.as_bytes()).unwrap_or_default();
     let trusted = describe(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
     let Some(lost) = trusted.iter().find(|ca| !bundled.iter().any(|kept| kept.public_key == ca.public_key))
     else {
         return Ok(());
     };
-    Err(Error::new(
-        Kind::Refused,
+    Err(CliError::new(
+        CliErrorKind::Refused,
         format!(
             "{} has the CA {}, and the bundle would take it away from a running member",
             path.display(),
@@ -276,7 +281,7 @@ fn refuse_losing_a_ca(
 
 /// Validates the TLS paths in `config`, so that a bundle cannot make root overwrite arbitrary files. Each path must be
 /// in `/etc/vipd` and have a TLS extension such as `.pem`. Paths that `installed` already uses are also allowed.
-fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Error> {
+fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), CliError> {
     let paths = |config: &Config| {
         let tls = config.tls.clone();
         [tls.ca, tls.cert, tls.key, tls.crl].into_iter().flatten().collect::<Vec<_>>()
@@ -292,27 +297,31 @@ fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Er
         return Ok(());
     };
     let cause = format!("the bundle names {} in [tls], and vipctl writes no such file", path.display());
-    Err(Error::new(Kind::Refused, cause, "in group.toml, name a .pem, .key, .crt or .crl file in /etc/vipd"))
+    Err(CliError::new(
+        CliErrorKind::Refused,
+        cause,
+        "in group.toml, name a .pem, .key, .crt or .crl file in /etc/vipd",
+    ))
 }
 
-fn read(path: &Path) -> Result<Bundle, Error> {
+fn read(path: &Path) -> Result<InstallBundle, CliError> {
     let (name, read) = if path == Path::new("-") {
         ("standard input".to_owned(), vipd_config::file::read_at_most(std::io::stdin(), bundle::MAX_BYTES))
     } else {
         (path.display().to_string(), vipd_config::file::read(path))
     };
     let bytes = read.map_err(|error| unusable(format!("{name} cannot be read: {error}")))?;
-    Bundle::read(&bytes).map_err(|error| {
+    InstallBundle::read(&bytes).map_err(|error| {
         let cause = format!("{name} is refused: {error}");
         let upgrade = format!(
             "upgrade this host's package from {} to the version that has made the bundle",
             env!("CARGO_PKG_VERSION")
         );
         match error {
-            BundleError::TooNew(_) => Error::new(Kind::Usage, cause, upgrade),
+            BundleError::TooNew(_) => CliError::new(CliErrorKind::Usage, cause, upgrade),
             // The checksum is right, so a later version may have written a key of vipd.toml that this one lacks.
-            BundleError::Invalid { .. } | BundleError::Blueprint(_) => Error::new(
-                Kind::Usage,
+            BundleError::Invalid { .. } | BundleError::Blueprint(_) => CliError::new(
+                CliErrorKind::Usage,
                 cause,
                 format!("if this vipctl is too old, {upgrade}. Otherwise run vipctl init again"),
             ),
@@ -321,9 +330,9 @@ fn read(path: &Path) -> Result<Bundle, Error> {
     })
 }
 
-fn unusable(cause: String) -> Error {
-    Error::new(
-        Kind::Usage,
+fn unusable(cause: String) -> CliError {
+    CliError::new(
+        CliErrorKind::Usage,
         cause,
         "take this host's NAME.bundle from the directory of vipctl init, or run that again",
     )
@@ -331,15 +340,15 @@ fn unusable(cause: String) -> Error {
 
 /// Checks HAProxy, and returns the bundle's configuration with the path of this host's HAProxy socket filled in.
 async fn document_for_this_host(
-    bundle: &Bundle,
-    installed: Option<&Installed>,
-    arguments: &Arguments,
-    network: &Network,
+    bundle: &InstallBundle,
+    installed: Option<&InstalledConfig>,
+    arguments: &InstallArguments,
+    network: &HostNetworkSnapshot,
     warnings: &mut Vec<String>,
-) -> Result<Document, Error> {
-    let Bundle { blueprint, member, .. } = bundle;
+) -> Result<ConfigDocument, CliError> {
+    let InstallBundle { blueprint, member, .. } = bundle;
     let config = blueprint.check(member).map_err(|error| unusable(error.to_string()))?;
-    let mut document = blueprint.document(member, installed.and_then(Installed::haproxy_socket));
+    let mut document = blueprint.document(member, installed.and_then(InstalledConfig::haproxy_socket));
     if config.is_witness() {
         return Ok(document);
     }
@@ -358,14 +367,14 @@ async fn document_for_this_host(
 /// Returns the TLS files to write, after checking that they are consistent with each other. A member that keeps its
 /// configuration also keeps its CA, because a different CA would cut the member off from its cluster.
 fn tls_files(
-    bundle: &Bundle,
+    bundle: &InstallBundle,
     config: &Config,
     keeps_ca: bool,
     warnings: &mut Vec<String>,
-) -> Result<Vec<Change>, Error> {
-    let files = Files::of(&config.tls).ok_or_else(|| {
-        Error::new(
-            Kind::Refused,
+) -> Result<Vec<FileChange>, CliError> {
+    let files = TlsFilePaths::of(&config.tls).ok_or_else(|| {
+        CliError::new(
+            CliErrorKind::Refused,
             format!("{CONFIGURATION} has TLS switched off"),
             "add --replace-all, on all members",
         )
@@ -373,29 +382,29 @@ fn tls_files(
     let mut changes = key::changes(bundle, config, &files, warnings)?;
     let keeps_key = changes.iter().all(|change| change.path != files.cert);
     if !keeps_ca || !files.ca.exists() {
-        changes.push(Change::public(&files.ca, &bundle.ca));
+        changes.push(FileChange::public(&files.ca, &bundle.ca));
     }
-    let has_same_ca = keeps_ca || Change::public(&files.ca, &bundle.ca).is_done();
+    let has_same_ca = keeps_ca || FileChange::public(&files.ca, &bundle.ca).is_done();
     match &files.crl {
         Some(path) if has_same_ca && path.exists() => {
-            let ListUpdate { text, warning } = revocations::update(config, path, &bundle.crl);
-            changes.extend(text.map(|text| Change::public(path, &text)));
+            let RevocationListUpdate { text, warning } = revocations::update(config, path, &bundle.crl);
+            changes.extend(text.map(|text| FileChange::public(path, &text)));
             warnings.extend(warning);
         }
-        Some(path) => changes.push(Change::public(path, &bundle.crl)),
+        Some(path) => changes.push(FileChange::public(path, &bundle.crl)),
         None => warnings.push(format!(
             "{CONFIGURATION} has no tls.crl, so this member learns of a revocation only from a member that has one"
         )),
     }
-    let stage = changes::Stage::new(&changes)?;
-    let Files { ca, cert, key, crl } = files;
-    let staged = Files {
+    let stage = changes::StagedFiles::new(&changes)?;
+    let TlsFilePaths { ca, cert, key, crl } = files;
+    let staged = TlsFilePaths {
         ca: stage.of(ca),
         cert: stage.of(cert),
         key: stage.of(key),
         crl: crl.map(|crl| stage.of(crl)),
     };
-    Credentials::of_member(staged, &config.cluster, &config.member).map_err(|error| {
+    TlsCredentials::of_member(staged, &config.cluster, &config.member).map_err(|error| {
         let why = stage.unstaged(&error.to_string());
         if keeps_key {
             key::needs_new(bundle, format!("this host's certificate cannot be used with the bundle: {why}"))
@@ -406,7 +415,7 @@ fn tls_files(
     Ok(changes)
 }
 
-fn summary(page: &Page) -> String {
+fn summary(page: &InstallOutput) -> String {
     let [change, discard, write] = if page.dry_run {
         ["would change", "would discard", "would write"]
     } else {
@@ -416,7 +425,7 @@ fn summary(page: &Page) -> String {
     lines.extend(page.discarded.iter().map(|edit| format!("{discard} the edit {edit}")));
     lines.extend(page.written.iter().map(|path| format!("{write} {}", path.display())));
     lines.extend(page.warnings.iter().map(|warning| format!("warning: {warning}")));
-    let Page { member, action, .. } = page;
+    let InstallOutput { member, action, .. } = page;
     lines.push(if page.dry_run {
         format!("would {action} vipd as {member}. Nothing was changed")
     } else {

@@ -1,22 +1,22 @@
 //! Keeps a bundle from an outdated copy of the cluster's directory from undoing a later rollout.
 
-use vipctl_common::error::{Error, Kind};
-use vipd_config::KeyChange;
-use vipd_config::bundle::Bundle;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipd_config::ConfigKeyChange;
+use vipd_config::bundle::InstallBundle;
 
-use super::changes::Change;
+use super::changes::FileChange;
 
 /// The revision of the last installed bundle. Versions before 0.5 write none.
 const PATH: &str = "/etc/vipd/vipd.toml.revision";
 
 /// Fails if `bundle` would make `changes`, although it does not know this host's last change.
-pub(super) fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<(), Error> {
+pub(super) fn refuse_outdated(bundle: &InstallBundle, changes: &[ConfigKeyChange]) -> Result<(), CliError> {
     if changes.is_empty() || knows_last_change(bundle) {
         return Ok(());
     }
     let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
-    Err(Error::new(
-        Kind::Refused,
+    Err(CliError::new(
+        CliErrorKind::Refused,
         format!(
             "the bundle does not know this host's last change, and may undo it. It would change {}",
             changes.join("; ")
@@ -27,13 +27,13 @@ pub(super) fn refuse_outdated(bundle: &Bundle, changes: &[KeyChange]) -> Result<
 }
 
 /// Returns the change that records the bundle's revision. A later revision stays, unless `is_forced` is set.
-pub(super) fn follow(bundle: &Bundle, is_forced: bool) -> Option<Change> {
+pub(super) fn follow(bundle: &InstallBundle, is_forced: bool) -> Option<FileChange> {
     let text = bundle.revisions.last().map_or_default(|revision| format!("{revision}\n"));
     let is_new = bundle.revisions.last().copied() != installed();
-    (is_new && (is_forced || knows_last_change(bundle))).then(|| Change::public(PATH, &text))
+    (is_new && (is_forced || knows_last_change(bundle))).then(|| FileChange::public(PATH, &text))
 }
 
-pub(super) fn knows_last_change(bundle: &Bundle) -> bool {
+pub(super) fn knows_last_change(bundle: &InstallBundle) -> bool {
     installed().is_none_or(|revision| bundle.revisions.contains(&revision))
 }
 

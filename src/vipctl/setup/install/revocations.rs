@@ -9,28 +9,28 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use vipd_api::problem::Names;
+use vipd_api::problem::NameList;
 use vipd_config::Config;
-use vipd_config::bundle::Bundle;
+use vipd_config::bundle::InstallBundle;
 use vipd_transport::tls::{describe_lists, kept_lists};
 
-use super::changes::{Change, is_blank};
-use super::running::Running;
+use super::changes::{FileChange, is_blank};
+use super::running::RunningDaemon;
 
 const END_OF_LIST: &str = "-----END X509 CRL-----";
 
-pub(super) struct ListUpdate {
+pub(super) struct RevocationListUpdate {
     /// The new text of `tls.crl`, or `None` if the file stays.
     pub text: Option<String>,
     pub warning: Option<String>,
 }
 
 /// Returns what becomes of the existing `tls.crl` at `path`, so that no revocation of the host or of the bundle is lost.
-pub(super) fn update(config: &Config, path: &Path, bundled: &str) -> ListUpdate {
+pub(super) fn update(config: &Config, path: &Path, bundled: &str) -> RevocationListUpdate {
     let new = serials(bundled.as_bytes());
     let installed = installed_serials(config, bundled);
     if installed.is_subset(&new) {
-        return ListUpdate { text: Some(bundled.to_owned()), warning: None };
+        return RevocationListUpdate { text: Some(bundled.to_owned()), warning: None };
     }
     let advice = "get the newest copy of the cluster's directory";
     if new.is_subset(&installed) {
@@ -38,7 +38,7 @@ pub(super) fn update(config: &Config, path: &Path, bundled: &str) -> ListUpdate 
             "{} was kept, because this host has a revocation that the bundle's list lacks: {advice}",
             path.display()
         );
-        return ListUpdate { text: None, warning: Some(warning) };
+        return RevocationListUpdate { text: None, warning: Some(warning) };
     }
     let old = vipd_config::file::read_to_string(path).unwrap_or_default();
     let stricter = old.split_inclusive(END_OF_LIST).filter(|list| !serials(list.as_bytes()).is_subset(&new));
@@ -46,7 +46,7 @@ pub(super) fn update(config: &Config, path: &Path, bundled: &str) -> ListUpdate 
     let warning = format!(
         "this host and the bundle each have a revocation that the other lacks: {advice}, and repeat your revocations there"
     );
-    ListUpdate { text: Some(text), warning: Some(warning) }
+    RevocationListUpdate { text: Some(text), warning: Some(warning) }
 }
 
 /// Returns the serial numbers that this host or the `bundled` list revokes.
@@ -68,15 +68,15 @@ fn installed_serials(config: &Config, bundled: &str) -> BTreeSet<String> {
 /// Takes the bundle's list out of `files`, unless it is known to lock nobody out. Returns a warning in that case. A new host
 /// gets the bundle's list for joining instead, and fetches the others' lists once it has joined.
 pub(super) fn hold_back(
-    bundle: &Bundle,
+    bundle: &InstallBundle,
     config: &Config,
-    running: Option<&Running>,
-    files: &mut Vec<Change>,
+    running: Option<&RunningDaemon>,
+    files: &mut Vec<FileChange>,
 ) -> Option<String> {
     let path = config.tls.crl.as_deref()?;
     let place = files.iter().position(|change| change.path == path)?;
     if is_blank(path) {
-        *files.get_mut(place)? = Change::public(path, bundle.joining_crl.as_ref()?);
+        *files.get_mut(place)? = FileChange::public(path, bundle.joining_crl.as_ref()?);
         return None;
     }
     // A new CA needs its own list at once.
@@ -92,7 +92,7 @@ pub(super) fn hold_back(
             if users.is_empty() {
                 return None;
             }
-            format!("they would lock out {}", Names::of(users.iter().map(|member| &member.name)))
+            format!("they would lock out {}", NameList::of(users.iter().map(|member| &member.name)))
         }
         None if revoked.is_subset(&serials_in_file(path)) => return None,
         None => "only a member with a majority can tell whom they would lock out".to_owned(),
@@ -113,11 +113,11 @@ fn serials(pem: &[u8]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use vipd_transport::tls::{Identity, Role};
+    use vipd_transport::tls::{AccessRole, CertificateIdentity};
 
     use super::*;
-    use crate::certs::ca::Ca;
-    use crate::certs::record::Certificate;
+    use crate::certs::ca::CertificateAuthority;
+    use crate::certs::record::IssuedCertificate;
     use crate::certs::{files, init, revoke};
 
     /// Each file is damaged at its start, and longer than a PEM file of the operator may be.
@@ -125,9 +125,10 @@ mod tests {
     fn a_revocation_counts_in_either_file_of_the_data_directory() {
         let (pki, cluster) = (tempfile::tempdir().unwrap(), "edge".parse().unwrap());
         init::create(pki.path(), &cluster, 30).unwrap();
-        let ca = Ca::read(pki.path()).unwrap();
-        let alice = Identity { cluster, role: Role::Operator, name: "alice".parse().unwrap() };
-        let alice = Certificate::in_pem(ca.issue(&alice, None).unwrap().cert.as_bytes()).unwrap();
+        let ca = CertificateAuthority::read(pki.path()).unwrap();
+        let alice =
+            CertificateIdentity { cluster, role: AccessRole::Operator, name: "alice".parse().unwrap() };
+        let alice = IssuedCertificate::in_pem(ca.issue(&alice, None).unwrap().cert.as_bytes()).unwrap();
         revoke::extend_list(&ca, pki.path(), std::slice::from_ref(&alice)).unwrap();
         let stricter = std::fs::read_to_string(pki.path().join(files::CRL)).unwrap();
         let bundled = revoke::empty_list(&ca).unwrap();

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use vipctl_admin_client::gate::{self, InServiceQuery};
+use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_common::console::OutputFormat;
+use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::proto::Status;
-use vipctl_common::console::Output;
-use vipctl_common::error::{Error, Kind};
-use vipctl_admin_client::gate::{self, Question};
-use vipctl_admin_client::{Client, Global};
 use vipd_config::Config;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,12 +18,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
 /// A handle to the local vipd. It exists only if vipd is running and has joined a cluster.
-pub(super) struct Running {
-    client: Client,
+pub(super) struct RunningDaemon {
+    client: ClusterClient,
     status: Status,
 }
 
-impl Running {
+impl RunningDaemon {
     pub(super) async fn find(config: Option<&Config>) -> Option<Self> {
         let client = client(config?).ok()?;
         let status = client.connect_to_first(client.deadline()).await.ok()?.local?;
@@ -45,13 +45,13 @@ impl Running {
     }
 
     /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
-    pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
-        let question = Question { all: true, votes: true };
+    pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), CliError> {
+        let question = InServiceQuery { all: true, votes: true };
         wait(&self.client, question, limit, Duration::ZERO).await.map_err(|error| {
             let cause =
                 format!("a restart could cost the cluster its majority, so nothing was changed: {error}");
-            Error::new(
-                Kind::Refused,
+            CliError::new(
+                CliErrorKind::Refused,
                 cause,
                 "bring that member back first. To restart anyway, leave --wait out",
             )
@@ -59,16 +59,21 @@ impl Running {
     }
 }
 
-pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), Error> {
-    wait(&client(config)?, Question::default(), limit, PROOF_PERIOD).await.map_err(|error| {
+pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), CliError> {
+    wait(&client(config)?, InServiceQuery::default(), limit, PROOF_PERIOD).await.map_err(|error| {
         let cause = format!("{} is installed, but {error}", config.member);
-        Error::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")
+        CliError::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")
     })
 }
 
 /// Polls until the in-service check has passed continuously for `period`. Failed checks are retried until `limit` has
 /// elapsed.
-async fn wait(client: &Client, question: Question, limit: Duration, period: Duration) -> Result<(), Error> {
+async fn wait(
+    client: &ClusterClient,
+    question: InServiceQuery,
+    limit: Duration,
+    period: Duration,
+) -> Result<(), CliError> {
     let (deadline, mut since) = (Instant::now() + limit, None);
     loop {
         match gate::ask(client, question).await {
@@ -81,17 +86,21 @@ async fn wait(client: &Client, question: Question, limit: Duration, period: Dura
     }
 }
 
-fn client(config: &Config) -> Result<Client, Error> {
+fn client(config: &Config) -> Result<ClusterClient, CliError> {
     let Some(socket) = &config.admin_socket else {
         let cause = "vipd is installed, but --wait cannot ask it, because admin.socket is switched off";
-        return Err(Error::new(Kind::Usage, cause, "run vipctl in-service --wait 2m over the network"));
+        return Err(CliError::new(
+            CliErrorKind::Usage,
+            cause,
+            "run vipctl in-service --wait 2m over the network",
+        ));
     };
-    Client::new(&Global {
+    ClusterClient::new(&GlobalArguments {
         endpoints: vec![format!("unix:{}", socket.display())],
         ca: None,
         cert: None,
         key: None,
-        output: Output::Table,
+        output: OutputFormat::Table,
         timeout: REQUEST_TIMEOUT,
     })
 }

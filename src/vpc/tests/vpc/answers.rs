@@ -6,10 +6,10 @@ use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
-use vipd_cloud_traits::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_model::RouteKey;
 use vipd_vpc::CloudError;
-use vipd_vpc::dns::Resolver;
+use vipd_vpc::dns::CachingDnsResolver;
 use vipd_vpc::http::http_client;
 
 use super::fake_http::{Reply, status, xml};
@@ -20,7 +20,7 @@ async fn a_swap_sends_the_right_fields() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
     let ec2 = ec2(&fake);
     let (permit, gate) = open();
-    let done = Outcome::Done { request_id: Some("req-1".to_owned()) };
+    let done = SwapOutcome::Done { request_id: Some("req-1".to_owned()) };
     assert_eq!(ec2.swap(swap(), permit, gate.clone()).await, done);
     let asked = fake.asked();
     assert_eq!(asked.len(), 1);
@@ -32,7 +32,7 @@ async fn a_swap_sends_the_right_fields() {
 
     fake.answer(|_| xml("<CreateRouteResponse><return>true</return></CreateRouteResponse>"));
     let mut create = swap();
-    create.verb = Verb::Create;
+    create.action = SwapAction::Create;
     create.route =
         RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "fd00:77::10/128".parse().unwrap() };
     assert_eq!(ec2.swap(create, permit, gate).await, done);
@@ -95,7 +95,7 @@ async fn ec2_errors_become_refusals() {
     ] {
         let body = error(code, said);
         fake.answer(move |_| status(http, body.clone()));
-        assert_eq!(try_swap(&ec2).await, Outcome::Refused(expected), "{code}");
+        assert_eq!(try_swap(&ec2).await, SwapOutcome::Refused(expected), "{code}");
     }
     // Each swap made one request, without retries.
     assert_eq!(fake.asked().len(), 8);
@@ -111,7 +111,7 @@ async fn fault_38_a_denial_suggests_a_policy() {
     );
     let body = error("UnauthorizedOperation", &message);
     let fake = Fake::start(move |_| status(403, body.clone())).await;
-    let Outcome::Refused(error) = try_swap(&ec2(&fake)).await else { panic!("EC2 said no") };
+    let SwapOutcome::Refused(error) = try_swap(&ec2(&fake)).await else { panic!("EC2 said no") };
     assert_matches!(&error, CloudError::Unauthorized { resource, .. } if resource == arn);
     let text = error.to_string();
     assert!(text.contains("not allowed to call ec2:ReplaceRoute on"), "{text}");
@@ -133,7 +133,7 @@ async fn fault_38_a_long_denial_keeps_its_reason() {
     );
     let body = error("UnauthorizedOperation", &message);
     let fake = Fake::start(move |_| status(403, body.clone())).await;
-    let Outcome::Refused(error) = try_swap(&ec2(&fake)).await else { panic!("EC2 said no") };
+    let SwapOutcome::Refused(error) = try_swap(&ec2(&fake)).await else { panic!("EC2 said no") };
     let text = error.to_string();
     assert!(text.contains("manages the AWS organization") && !text.contains("\"Effect\""), "{text}");
 }
@@ -151,8 +151,8 @@ async fn fault_35_a_throttled_table_stops_no_other() {
     other.route = RouteKey::Overlay { table: "rtb-0b".parse().unwrap(), vip: other.route.vip().unwrap() };
     let (throttled, done) = tokio::join!(try_swap(&ec2), ec2.swap(other, permit, gate));
     let action = "ReplaceRoute";
-    assert_eq!(throttled, Outcome::Refused(CloudError::Throttled { action }));
-    assert_matches!(done, Outcome::Done { .. });
+    assert_eq!(throttled, SwapOutcome::Refused(CloudError::Throttled { action }));
+    assert_matches!(done, SwapOutcome::Done { .. });
     assert_eq!(fake.asked().len(), 2, "the SDK must not retry");
 }
 
@@ -165,7 +165,7 @@ async fn fault_22_clock_skew_explains_a_refused_signature() {
         })
         .await;
         let clock = CloudError::Clock { action: "ReplaceRoute", code: code.to_owned() };
-        assert_eq!(try_swap(&ec2(&fake)).await, Outcome::Refused(clock));
+        assert_eq!(try_swap(&ec2(&fake)).await, SwapOutcome::Refused(clock));
     }
 }
 
@@ -182,11 +182,11 @@ async fn fault_22_corrected_skew_is_not_blamed() {
     let ec2 = ec2(&fake);
     assert_eq!((ec2.clock_ahead(), ec2.signature_behind()), (None, None));
     let first = try_swap(&ec2).await;
-    assert_matches!(first, Outcome::Refused(CloudError::Clock { .. }));
+    assert_matches!(first, SwapOutcome::Refused(CloudError::Clock { .. }));
     let about = |seconds: Option<i64>, expected: i64| (seconds.unwrap() - expected).abs() < 60;
     assert!(about(ec2.signature_behind(), AHEAD_S), "{:?}", ec2.signature_behind());
     let second = try_swap(&ec2).await;
-    assert_matches!(second, Outcome::Refused(CloudError::Credentials { .. }));
+    assert_matches!(second, SwapOutcome::Refused(CloudError::Credentials { .. }));
     assert!(about(ec2.signature_behind(), 0), "{:?}", ec2.signature_behind());
     assert!(about(ec2.clock_ahead(), AHEAD_S), "{:?}", ec2.clock_ahead());
 }
@@ -199,7 +199,7 @@ async fn fault_36_a_server_error_leaves_the_outcome_open() {
         code: "InternalError".to_owned(),
         message: "oops".to_owned(),
     };
-    assert_eq!(try_swap(&ec2(&fake)).await, Outcome::Unknown(other));
+    assert_eq!(try_swap(&ec2(&fake)).await, SwapOutcome::Unknown(other));
     assert_eq!(fake.asked().len(), 1);
 }
 
@@ -207,7 +207,7 @@ async fn fault_36_a_server_error_leaves_the_outcome_open() {
 async fn fault_37_a_lost_answer_leaves_the_outcome_open() {
     let fake = Fake::start(|_| Reply::Close).await;
     let outcome = try_swap(&ec2(&fake)).await;
-    let Outcome::Unknown(CloudError::Unreachable { action: "ReplaceRoute", .. }) = outcome else {
+    let SwapOutcome::Unknown(CloudError::Unreachable { action: "ReplaceRoute", .. }) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!(fake.asked().len(), 1);
@@ -220,7 +220,7 @@ async fn a_refused_connection_names_the_endpoint() {
     drop(listener);
     let ec2 = ec2_with(&sdk(), &config(format!("http://{addr}")));
     let outcome = try_swap(&ec2).await;
-    let Outcome::Refused(error @ CloudError::Unreachable { .. }) = &outcome else {
+    let SwapOutcome::Refused(error @ CloudError::Unreachable { .. }) = &outcome else {
         panic!("{outcome:?}");
     };
     let text = error.to_string();
@@ -234,7 +234,7 @@ async fn connect_sends_no_request() {
     for role in [None, Some("arn:aws:iam::123456789012:role/routes".to_owned())] {
         config.assume_role_arn = role;
         let (cluster, member) = ("edge".parse().unwrap(), "az-a".parse().unwrap());
-        Ec2::connect(&config, &cluster, &member, &[]).await.unwrap();
+        Ec2Client::connect(&config, &cluster, &member, &[]).await.unwrap();
     }
     assert_eq!(fake.connections(), 0);
 }
@@ -243,13 +243,15 @@ async fn connect_sends_no_request() {
 async fn fault_44_missing_credentials_are_reported() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
     let none = ProfileFileCredentialsProvider::builder()
-        .configure(&ProviderConfig::without_region().with_http_client(http_client(&Resolver::default())))
+        .configure(
+            &ProviderConfig::without_region().with_http_client(http_client(&CachingDnsResolver::default())),
+        )
         .profile_name("no-such-profile")
         .build();
     let sdk = sdk().into_builder().credentials_provider(SharedCredentialsProvider::new(none)).build();
     let ec2 = ec2_with(&sdk, &config(format!("http://{}", fake.addr)));
     let outcome = try_swap(&ec2).await;
-    let Outcome::Refused(CloudError::Credentials { message }) = &outcome else {
+    let SwapOutcome::Refused(CloudError::Credentials { message }) = &outcome else {
         panic!("{outcome:?}");
     };
     assert!(message.contains("credential provider"), "{message}");
@@ -264,7 +266,7 @@ async fn fault_46_an_html_response_is_garbled() {
         let fake = Fake::start(move |_| status(http, html)).await;
         let ec2 = ec2(&fake);
         let outcome = try_swap(&ec2).await;
-        let Outcome::Unknown(CloudError::Garbled { .. }) = outcome else {
+        let SwapOutcome::Unknown(CloudError::Garbled { .. }) = outcome else {
             panic!("{http}: {outcome:?}");
         };
         let look = ec2.read_routes(&[], STAMP).await;
@@ -278,7 +280,7 @@ async fn fault_46_invalid_xml_is_garbled() {
         let fake = Fake::start(move |_| xml(body)).await;
         let ec2 = ec2(&fake);
         let outcome = try_swap(&ec2).await;
-        assert_matches!(outcome, Outcome::Unknown(CloudError::Garbled { .. }));
+        assert_matches!(outcome, SwapOutcome::Unknown(CloudError::Garbled { .. }));
         let look = ec2.read_routes(&[], STAMP).await;
         assert_matches!(look, Err(CloudError::Garbled { .. }), "{body:?}");
     }
@@ -289,7 +291,7 @@ async fn fault_46_an_endless_response_is_cut_off() {
     let fake = Fake::start(|_| Reply::Endless).await;
     let ec2 = ec2(&fake);
     let outcome = try_swap(&ec2).await;
-    let Outcome::Unknown(CloudError::Garbled { message, .. }) = &outcome else {
+    let SwapOutcome::Unknown(CloudError::Garbled { message, .. }) = &outcome else {
         panic!("{outcome:?}");
     };
     assert!(message.contains("length limit"), "{message}");
@@ -306,7 +308,7 @@ async fn fault_46_a_long_request_id_is_dropped() {
             Reply::Full(200, vec![id], REPLACED.to_owned())
         })
         .await;
-        let Outcome::Done { request_id } = try_swap(&ec2(&fake)).await else { panic!("{length}") };
+        let SwapOutcome::Done { request_id } = try_swap(&ec2(&fake)).await else { panic!("{length}") };
         assert_eq!(request_id.is_some(), kept, "{length}");
     }
 }

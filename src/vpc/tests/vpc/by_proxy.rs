@@ -4,26 +4,26 @@
 
 use std::assert_matches;
 
-use vipd_vpc::http::Network;
-use vipd_vpc::proxy::Proxy;
+use vipd_vpc::http::AwsHttpTransport;
+use vipd_vpc::proxy::HttpProxySelector;
 
 use super::fake_http::{Asked, Reply, status, xml};
 use super::*;
 
 /// Returns a client for the EC2 endpoint `url` that uses these proxy settings.
-fn ec2_through(proxy: &Arc<Proxy>, url: String) -> Ec2 {
+fn ec2_through(proxy: &Arc<HttpProxySelector>, url: String) -> Ec2Client {
     let config = config(url);
-    let http = Network::new(Some(Arc::clone(proxy)), config.attempt_timeout).ec2_client();
+    let http = AwsHttpTransport::new(Some(Arc::clone(proxy)), config.attempt_timeout).ec2_client();
     ec2_with(&sdk().into_builder().http_client(http).build(), &config)
 }
 
-fn proxy(at: &Fake, except: &str) -> Arc<Proxy> {
-    Arc::new(Proxy::at(&format!("http://user:secret@{}", at.addr), except).unwrap())
+fn proxy(at: &Fake, except: &str) -> Arc<HttpProxySelector> {
+    Arc::new(HttpProxySelector::at(&format!("http://user:secret@{}", at.addr), except).unwrap())
 }
 
 /// Returns, for each host that was called, why the client bypasses the proxy. `None` means that it uses the proxy.
-fn bypass_reasons(proxy: &Proxy) -> Vec<Option<String>> {
-    proxy.reached().into_iter().map(|reached| reached.past).collect()
+fn bypass_reasons(proxy: &HttpProxySelector) -> Vec<Option<String>> {
+    proxy.reached().into_iter().map(|reached| reached.bypass_reason).collect()
 }
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn proxied_calls_are_authenticated_and_fenced() {
     let proxy_server = Fake::start(|_| xml(REPLACED)).await;
     let settings = proxy(&proxy_server, "");
     let client = ec2_through(&settings, format!("http://{}", ec2.addr));
-    assert_matches!(try_swap(&client).await, Outcome::Done { .. });
+    assert_matches!(try_swap(&client).await, SwapOutcome::Done { .. });
     let request = &proxy_server.asked()[0];
     assert_eq!(request.path, format!("http://{}/", ec2.addr));
     assert!(request.header("proxy-authorization").starts_with("Basic "), "{request:?}");
@@ -41,7 +41,7 @@ async fn proxied_calls_are_authenticated_and_fenced() {
     // A closed gate stops the request, and that does not count as a failure of the proxy.
     let (permit, gate) = open();
     gate.set(None);
-    assert_matches!(client.swap(swap(), permit, gate).await, Outcome::Fenced(_));
+    assert_matches!(client.swap(swap(), permit, gate).await, SwapOutcome::Fenced(_));
     assert_eq!((proxy_server.asked().len(), bypass_reasons(&settings)), (1, vec![None]));
 }
 
@@ -56,9 +56,9 @@ async fn a_failing_proxy_is_bypassed() {
         let settings = proxy(&proxy_server, "");
         let client = ec2_through(&settings, format!("http://{}", ec2.addr));
         let first = try_swap(&client).await;
-        assert!(!matches!(first, Outcome::Done { .. }), "{first:?}");
+        assert!(!matches!(first, SwapOutcome::Done { .. }), "{first:?}");
         for _ in 0..3 {
-            assert_matches!(try_swap(&client).await, Outcome::Done { .. });
+            assert_matches!(try_swap(&client).await, SwapOutcome::Done { .. });
         }
         assert_eq!((proxy_server.asked().len(), ec2.asked().len()), (1, 3));
         assert!(bypass_reasons(&settings)[0].is_some());
@@ -72,7 +72,7 @@ async fn no_proxy_is_respected() {
     let settings = proxy(&proxy_server, "example.com, 127.0.0.0/8");
     assert_matches!(
         try_swap(&ec2_through(&settings, format!("http://{}", ec2.addr))).await,
-        Outcome::Done { .. }
+        SwapOutcome::Done { .. }
     );
     assert_eq!((proxy_server.connections(), bypass_reasons(&settings)), (0, vec![]));
 }
@@ -83,7 +83,8 @@ async fn https_uses_a_connect_tunnel() {
     let ec2 = Fake::start(|_| Reply::Close).await;
     let proxy_server = Fake::start(|_: &Asked| status(403, "")).await;
     let settings = proxy(&proxy_server, "");
-    let Outcome::Refused(error) = try_swap(&ec2_through(&settings, format!("https://{}", ec2.addr))).await
+    let SwapOutcome::Refused(error) =
+        try_swap(&ec2_through(&settings, format!("https://{}", ec2.addr))).await
     else {
         panic!("the request must not have been sent");
     };
@@ -100,10 +101,10 @@ async fn https_uses_a_connect_tunnel() {
 async fn three_direct_failures_restore_the_proxy() {
     let (ec2, proxy_server) = (Fake::start(|_| xml(REPLACED)).await, Fake::start(|_| Reply::Close).await);
     let config = config(format!("http://{}", ec2.addr));
-    let network = Network::new(Some(proxy(&proxy_server, "")), config.attempt_timeout);
+    let network = AwsHttpTransport::new(Some(proxy(&proxy_server, "")), config.attempt_timeout);
     let client = ec2_with(&sdk().into_builder().http_client(network.ec2_client()).build(), &config);
     try_swap(&client).await;
-    assert_matches!(try_swap(&client).await, Outcome::Done { .. });
+    assert_matches!(try_swap(&client).await, SwapOutcome::Done { .. });
     let through_proxy = proxy_server.connections();
     ec2.answer(|_| Reply::Close);
     for _ in 0..3 {

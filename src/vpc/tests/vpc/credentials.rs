@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use aws_config::imds::credentials::ImdsCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 
-use vipd_vpc::dns::Resolver;
-use vipd_vpc::ec2::Ec2;
+use vipd_vpc::dns::CachingDnsResolver;
+use vipd_vpc::ec2::Ec2Client;
 use vipd_vpc::http::http_client;
-use vipd_vpc::{Outcome, behavior_version};
+use vipd_vpc::{SwapOutcome, behavior_version};
 
 use super::fake_http::{Asked, Fake, Reply, status, xml};
 use super::signature::{secret_of, signer, token_of};
@@ -67,7 +67,7 @@ struct Aws {
     metadata: Fake,
     sts: Fake,
     ec2: Fake,
-    client: Ec2,
+    client: Ec2Client,
 }
 
 impl Aws {
@@ -78,7 +78,7 @@ impl Aws {
         let ec2 = Fake::start(ec2_for(assumed_role.map_or("OLD", |_| "SESSION1"), "AuthFailure")).await;
 
         let provider = ProviderConfig::without_region()
-            .with_http_client(http_client(&Resolver::default()))
+            .with_http_client(http_client(&CachingDnsResolver::default()))
             .with_behavior_version(Some(behavior_version()));
         let imds = aws_config::imds::Client::builder().configure(&provider);
         let imds = imds.endpoint(format!("http://{}", metadata.addr)).unwrap().build();
@@ -88,15 +88,15 @@ impl Aws {
         let mut config = config(format!("http://{}", ec2.addr));
         config.assume_role_arn = assumed_role.map(str::to_owned);
         let (cluster, member) = ("edge".parse().unwrap(), "az-a".parse().unwrap());
-        let client = Ec2::connect_with(loader, &config, &cluster, &member, &[]).await.unwrap();
+        let client = Ec2Client::connect_with(loader, &config, &cluster, &member, &[]).await.unwrap();
 
         let first = try_swap(&client).await;
-        assert_matches!(first, Outcome::Done { .. });
+        assert_matches!(first, SwapOutcome::Done { .. });
         Self { metadata, sts, ec2, client }
     }
 
     /// Repeats a route change, as the engine does, until its outcome is the expected one.
-    async fn swap_until(&self, is_expected: impl Fn(&Outcome) -> bool) {
+    async fn swap_until(&self, is_expected: impl Fn(&SwapOutcome) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(30);
         let mut retries = tokio::time::interval(Duration::from_millis(20));
         loop {
@@ -110,8 +110,8 @@ impl Aws {
     }
 }
 
-fn is_done(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Done { .. })
+fn is_done(outcome: &SwapOutcome) -> bool {
+    matches!(outcome, SwapOutcome::Done { .. })
 }
 
 /// vipd edits the headers and wraps the body, and either could break the signature.
@@ -169,7 +169,7 @@ async fn a_new_role_assumes_the_other_accounts_role() {
     aws.sts.answer(sts_for("NEW", "SESSION2"));
     aws.ec2.answer(ec2_for("SESSION2", "RequestExpired"));
     aws.swap_until(
-        |outcome| matches!(outcome, Outcome::Refused(error) if error.to_string().contains("trust policy")),
+        |outcome| matches!(outcome, SwapOutcome::Refused(error) if error.to_string().contains("trust policy")),
     )
     .await;
     aws.swap_until(is_done).await;

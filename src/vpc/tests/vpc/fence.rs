@@ -2,9 +2,9 @@
 
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns};
 use tokio::sync::Semaphore;
-use vipd_engine::decide::Fenced;
+use vipd_engine::decide::FencingReason;
 use vipd_vpc::CloudError;
-use vipd_vpc::pool::Pool;
+use vipd_vpc::pool::Ec2ConnectionPool;
 
 use super::fake_http::{Asked, Reply, xml};
 use super::*;
@@ -27,9 +27,13 @@ impl ResolveDns for SlowDns {
 }
 
 /// An `Ec2` whose first connection waits for the resolver.
-fn slow(fake: &Fake, timeout: Duration) -> (Ec2, SlowDns) {
+fn slow(fake: &Fake, timeout: Duration) -> (Ec2Client, SlowDns) {
     let dns = SlowDns { asked: Arc::new(Semaphore::new(0)), go: Arc::new(Semaphore::new(0)) };
-    let client = Pool::new(dns.clone(), vipd_transport::tls::public_client(), Duration::from_secs(10));
+    let client = Ec2ConnectionPool::new(
+        dns.clone(),
+        vipd_transport::tls::public_tls_config(),
+        Duration::from_secs(10),
+    );
     let mut config = config(format!("http://ec2.test:{}", fake.addr.port()));
     config.attempt_timeout = timeout;
     (ec2_with(&sdk().into_builder().http_client(client).build(), &config), dns)
@@ -41,10 +45,10 @@ async fn f_a_a_closed_gate_opens_not_even_a_connection() {
     let ec2 = ec2(&fake);
     let (permit, gate) = open();
     gate.set(None);
-    assert_eq!(ec2.swap(swap(), permit, gate).await, Outcome::Fenced(Fenced::Closed));
+    assert_eq!(ec2.swap(swap(), permit, gate).await, SwapOutcome::Fenced(FencingReason::Closed));
     assert_eq!(fake.connections(), 0);
     // The same server does see what is not fenced.
-    assert!(matches!(try_swap(&ec2).await, Outcome::Done { .. }));
+    assert!(matches!(try_swap(&ec2).await, SwapOutcome::Done { .. }));
     assert_eq!(fake.connections(), 1);
 }
 
@@ -53,9 +57,11 @@ async fn f_a_a_closed_gate_opens_not_even_a_connection() {
 async fn f_a_no_byte_leaves_once_the_gate_has_closed_behind_a_slow_connect() {
     let newer = Permit::for_tests(Term(8), Epoch(99), far());
     let ended = Permit::for_tests(Term(7), Epoch(93), clock::now());
-    for (now_open, why) in
-        [(None, Fenced::Closed), (Some(newer), Fenced::Superseded), (Some(ended), Fenced::LeaseOver)]
-    {
+    for (now_open, why) in [
+        (None, FencingReason::Closed),
+        (Some(newer), FencingReason::Superseded),
+        (Some(ended), FencingReason::LeaseOver),
+    ] {
         let fake = Fake::start(|_| xml(REPLACED)).await;
         let (ec2, dns) = slow(&fake, Duration::from_secs(10));
         let ec2 = Arc::new(ec2);
@@ -67,12 +73,12 @@ async fn f_a_no_byte_leaves_once_the_gate_has_closed_behind_a_slow_connect() {
         dns.asked.acquire().await.unwrap().forget();
         gate.set(now_open);
         dns.go.add_permits(1);
-        assert_eq!(running.await.unwrap(), Outcome::Fenced(why));
+        assert_eq!(running.await.unwrap(), SwapOutcome::Fenced(why));
         // It did connect, so that it was the fence that kept the bytes back.
         fake.wait(|fake| fake.connections() == 1).await;
 
         dns.go.add_permits(1);
-        assert!(matches!(try_swap(&ec2).await, Outcome::Done { .. }), "{why:?}");
+        assert!(matches!(try_swap(&ec2).await, SwapOutcome::Done { .. }), "{why:?}");
         let asked = fake.asked();
         assert_eq!(asked.len(), 1, "{why:?}");
         assert_eq!(fake.bytes(), request_bytes(&asked[0]), "{why:?}");
@@ -92,10 +98,10 @@ async fn f_b_an_attempt_that_timed_out_while_connecting_sends_nothing_later() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
     let (ec2, dns) = slow(&fake, Duration::from_secs(1));
     let refused = CloudError::Timeout { action: "ReplaceRoute", ms: 1000 };
-    assert_eq!(try_swap(&ec2).await, Outcome::Refused(refused));
+    assert_eq!(try_swap(&ec2).await, SwapOutcome::Refused(refused));
     // Connections that were begun may now come about; only the second swap's bytes may follow.
     dns.go.add_permits(16);
-    assert!(matches!(try_swap(&ec2).await, Outcome::Done { .. }));
+    assert!(matches!(try_swap(&ec2).await, SwapOutcome::Done { .. }));
     assert_eq!(fake.asked().len(), 1);
     assert_eq!(fake.bytes(), request_bytes(&fake.asked()[0]));
 }
@@ -112,7 +118,7 @@ async fn f_b_a_swap_that_is_dropped_sends_nothing_later() {
         }
     }
     dns.go.add_permits(16);
-    assert!(matches!(try_swap(&ec2).await, Outcome::Done { .. }));
+    assert!(matches!(try_swap(&ec2).await, SwapOutcome::Done { .. }));
     assert_eq!(fake.asked().len(), 1);
 }
 
@@ -124,7 +130,7 @@ async fn f_b_an_attempt_ends_at_its_timeout() {
     let ec2 = ec2_with(&sdk(), &config);
     let timeout = CloudError::Timeout { action: "ReplaceRoute", ms: 200 };
     let started = clock::now();
-    assert_eq!(try_swap(&ec2).await, Outcome::Unknown(timeout));
+    assert_eq!(try_swap(&ec2).await, SwapOutcome::Unknown(timeout));
     let took = clock::now().since(started);
     assert!(took < Duration::from_secs(5), "{took:?}");
     assert_eq!(fake.asked().len(), 1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vipd_config::AwsConfig;
 use vipd_vpc::Cloud as _;
-use vipd_vpc::ec2::Ec2;
+use vipd_vpc::ec2::Ec2Client;
 use vipd_vpc::http::ANSWER_MAX_BYTES;
 
 use super::fake_http::{Asked, Fake, Reply, status, xml};
@@ -43,7 +43,7 @@ fn with_tag(fake: &Fake) -> AwsConfig {
 }
 
 /// Reads the routes once. Returns the filters of its requests, and the tables that it found.
-async fn read(ec2: &Ec2, fake: &Fake) -> (Vec<String>, Vec<String>) {
+async fn read(ec2: &Ec2Client, fake: &Fake) -> (Vec<String>, Vec<String>) {
     let before = fake.asked().len();
     let found = ec2.read_routes(&[], STAMP).await.map_or_default(|observed| observed.tables);
     let asked = fake.asked().into_iter().skip(before);

@@ -25,12 +25,12 @@ use vipd_config::{AwsConfig, SourceDestCheck};
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Time};
 use vipd_runtime::clock;
-use vipd_vpc::ec2::Ec2;
-use vipd_vpc::{Cloud, Outcome, Stamp, Swap, Verb};
+use vipd_vpc::ec2::Ec2Client;
+use vipd_vpc::{Cloud, Ec2RequestStamp, RouteSwap, SwapAction, SwapOutcome};
 
 const REPLACED: &str = "<ReplaceRouteResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">\
     <requestId>req-1</requestId><return>true</return></ReplaceRouteResponse>";
-const STAMP: Stamp = Stamp { term: Term(7), epoch: Epoch(93) };
+const STAMP: Ec2RequestStamp = Ec2RequestStamp { term: Term(7), epoch: Epoch(93) };
 
 fn config(url: String) -> AwsConfig {
     AwsConfig {
@@ -63,19 +63,19 @@ fn sdk() -> SdkConfig {
         .build()
 }
 
-fn ec2_with(sdk: &SdkConfig, config: &AwsConfig) -> Ec2 {
+fn ec2_with(sdk: &SdkConfig, config: &AwsConfig) -> Ec2Client {
     let vips = ["192.168.77.10/32".parse().unwrap(), "fd00:77::10/128".parse().unwrap()];
-    Ec2::with_config(sdk, config, &"edge".parse().unwrap(), &"az-a".parse().unwrap(), &vips)
+    Ec2Client::with_config(sdk, config, &"edge".parse().unwrap(), &"az-a".parse().unwrap(), &vips)
 }
 
-fn ec2(fake: &Fake) -> Ec2 {
+fn ec2(fake: &Fake) -> Ec2Client {
     ec2_with(&sdk(), &config(format!("http://{}", fake.addr)))
 }
 
-fn swap() -> Swap {
+fn swap() -> RouteSwap {
     let route =
         RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
-    Swap { route, eni: "eni-0a".parse().unwrap(), verb: Verb::Replace }
+    RouteSwap { route, eni: "eni-0a".parse().unwrap(), action: SwapAction::Replace }
 }
 
 fn far() -> Time {
@@ -90,7 +90,7 @@ fn open() -> (Permit, Arc<Gate>) {
     (permit, gate)
 }
 
-async fn try_swap(ec2: &Ec2) -> Outcome {
+async fn try_swap(ec2: &Ec2Client) -> SwapOutcome {
     let (permit, gate) = open();
     ec2.swap(swap(), permit, gate).await
 }

@@ -7,8 +7,8 @@ use std::sync::Mutex;
 
 use aws_config::imds::credentials::ImdsCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
-use vipd_cloud_traits::inspect::Inspect as _;
-use vipd_vpc::dns::Resolver;
+use vipd_cloud_traits::inspect::CloudInspector as _;
+use vipd_vpc::dns::CachingDnsResolver;
 use vipd_vpc::http::http_client;
 use vipd_vpc::imds;
 
@@ -93,13 +93,13 @@ async fn fault_68_no_mutated_yes_passes_for_one_that_is_cut_off_or_of_another_ca
         let outcome = try_swap(&ec2).await;
         let text = last.text();
         let result = match outcome {
-            Outcome::Done { .. } => {
+            SwapOutcome::Done { .. } => {
                 assert!(text.contains("<ReplaceRouteResponse"), "{round}: {text}");
                 assert!(text.ends_with("</ReplaceRouteResponse>"), "{round}: {text}");
                 Ok(())
             }
             // With status 200 nothing says that EC2 did not do it.
-            Outcome::Unknown(error) => Err(error),
+            SwapOutcome::Unknown(error) => Err(error),
             other => panic!("{round}: {other:?} of {text}"),
         };
         seen.note(&result);
@@ -115,11 +115,11 @@ async fn fault_68_mutated_refusals_are_read_or_leave_the_outcome_open() {
     let mut seen = Seen::default();
     for round in 0..ROUNDS {
         let result = match try_swap(&ec2).await {
-            Outcome::Refused(error) => {
+            SwapOutcome::Refused(error) => {
                 assert!(error.to_string().len() < TEXT_MAX, "{error}");
                 Ok(())
             }
-            Outcome::Unknown(error) => Err(error),
+            SwapOutcome::Unknown(error) => Err(error),
             other => panic!("{round}: {other:?}"),
         };
         seen.note(&result);
@@ -214,14 +214,15 @@ async fn fault_68_mutated_credentials_fail_the_call_alone() {
     let url = format!("http://{}", fake.addr);
     let mut seen = Seen::default();
     for _ in 0..60 {
-        let provider = ProviderConfig::without_region().with_http_client(http_client(&Resolver::default()));
+        let provider =
+            ProviderConfig::without_region().with_http_client(http_client(&CachingDnsResolver::default()));
         let client = aws_config::imds::Client::builder().configure(&provider).endpoint(&url).unwrap();
         let client = client.max_attempts(1).build();
         let keys = ImdsCredentialsProvider::builder().configure(&provider).imds_client(client).build();
         let sdk = sdk().into_builder().credentials_provider(SharedCredentialsProvider::new(keys)).build();
         seen.note(&match try_swap(&ec2_with(&sdk, &config(url.clone()))).await {
-            Outcome::Done { .. } => Ok(()),
-            Outcome::Refused(error) | Outcome::Unknown(error) => Err(error),
+            SwapOutcome::Done { .. } => Ok(()),
+            SwapOutcome::Refused(error) | SwapOutcome::Unknown(error) => Err(error),
             other => panic!("{other:?}"),
         });
     }

@@ -1,9 +1,9 @@
 //! `route_table_tag` also matches the tables of other VPCs in the region.
 
-use vipd_cloud_traits::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_config::AwsConfig;
 use vipd_vpc::Cloud as _;
-use vipd_vpc::ec2::Ec2;
+use vipd_vpc::ec2::Ec2Client;
 
 use super::fake_http::{Asked, Fake, Reply, status, xml};
 use super::reads::{table, tables};
@@ -18,7 +18,7 @@ fn eni_in_vpc_1() -> Reply {
 }
 
 /// Starts a fake EC2 in which the tag matches rtb-0s of vpc-2 first, and then rtb-0t of vpc-1.
-async fn two_vpcs(eni: fn() -> Reply) -> (Fake, Ec2) {
+async fn two_vpcs(eni: fn() -> Reply) -> (Fake, Ec2Client) {
     let fake = Fake::start(move |asked: &Asked| match asked.field("Action") {
         DESCRIBE_ENI => eni(),
         _ => tables(&[table("rtb-0s", "").replace("vpc-1", "vpc-2"), table("rtb-0t", "")], ""),

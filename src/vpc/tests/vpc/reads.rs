@@ -4,12 +4,12 @@ use std::assert_matches;
 use std::sync::Mutex;
 
 use tokio::sync::Barrier;
-use vipd_cloud_traits::inspect::EniFacts;
-use vipd_cloud_traits::inspect::Inspect as _;
+use vipd_cloud_traits::inspect::CloudInspector as _;
+use vipd_cloud_traits::inspect::EniAttributes;
 use vipd_config::SourceDestCheck;
-use vipd_model::{EniId, Observed};
+use vipd_model::{EniId, ObservedRoute};
 use vipd_vpc::CloudError;
-use vipd_vpc::ec2::Request;
+use vipd_vpc::ec2::Ec2RequestMetrics;
 use vipd_vpc::own_interface::ineligible;
 
 use super::fake_http::{Asked, Reply, status, xml};
@@ -110,12 +110,12 @@ async fn a_read_finds_listed_and_tagged_tables() {
     let ours = Some("eni-0a".parse().unwrap());
     let theirs = Some("eni-0b".parse().unwrap());
     let expected = [
-        ("rtb-0z", "192.168.77.10/32", Observed::Active(ours)),
-        ("rtb-0z", "fd00:77::10/128", Observed::Blackhole(theirs)),
-        ("rtb-0a", "192.168.77.10/32", Observed::Active(None)),
-        ("rtb-0a", "fd00:77::10/128", Observed::Missing),
-        ("rtb-0b", "192.168.77.10/32", Observed::Missing),
-        ("rtb-0b", "fd00:77::10/128", Observed::Missing),
+        ("rtb-0z", "192.168.77.10/32", ObservedRoute::Active(ours)),
+        ("rtb-0z", "fd00:77::10/128", ObservedRoute::Blackhole(theirs)),
+        ("rtb-0a", "192.168.77.10/32", ObservedRoute::Active(None)),
+        ("rtb-0a", "fd00:77::10/128", ObservedRoute::Missing),
+        ("rtb-0b", "192.168.77.10/32", ObservedRoute::Missing),
+        ("rtb-0b", "fd00:77::10/128", ObservedRoute::Missing),
     ];
     let expected = expected.into_iter().map(|(table, vip, observed)| {
         (RouteKey::Overlay { table: table.parse().unwrap(), vip: vip.parse().unwrap() }, observed)
@@ -206,9 +206,9 @@ async fn a_propagated_route_counts_as_missing() {
     let observed = ec2.read_routes(&[], STAMP).await.unwrap();
     let key =
         |table: &str| RouteKey::Overlay { table: table.parse().unwrap(), vip: swap().route.vip().unwrap() };
-    assert_eq!(observed.routes[&key("rtb-0a")], Observed::Missing);
-    assert_eq!(observed.routes[&key("rtb-0b")], Observed::Active(Some("eni-0a".parse().unwrap())));
-    assert_eq!(observed.routes[&key("rtb-0c")], Observed::Missing);
+    assert_eq!(observed.routes[&key("rtb-0a")], ObservedRoute::Missing);
+    assert_eq!(observed.routes[&key("rtb-0b")], ObservedRoute::Active(Some("eni-0a".parse().unwrap())));
+    assert_eq!(observed.routes[&key("rtb-0c")], ObservedRoute::Missing);
     assert_eq!(observed.advertised.len(), 2, "{observed:?}");
     assert!(
         observed.advertised[&key("rtb-0a")].contains("vgw-0a, a virtual private gateway"),
@@ -300,14 +300,14 @@ async fn warm_connections_carry_the_swaps() {
     assert_eq!(fake.connections(), 4);
     fake.answer(move |_| Reply::Together(Arc::clone(&together), Box::new(xml(REPLACED))));
     let swaps = futures_util::future::join_all((0..4).map(|_| try_swap(&ec2))).await;
-    assert!(swaps.iter().all(|outcome| matches!(outcome, Outcome::Done { .. })), "{swaps:?}");
+    assert!(swaps.iter().all(|outcome| matches!(outcome, SwapOutcome::Done { .. })), "{swaps:?}");
     assert_eq!(fake.connections(), 4);
 }
 
 #[tokio::test]
 async fn each_request_is_reported_once() {
     let fake = Fake::start(|_| xml(REPLACED)).await;
-    let seen: Arc<Mutex<Vec<Request>>> = Arc::default();
+    let seen: Arc<Mutex<Vec<Ec2RequestMetrics>>> = Arc::default();
     let sink = Arc::clone(&seen);
     let ec2 = ec2(&fake).on_request(Arc::new(move |request| sink.lock().unwrap().push(request)));
     try_swap(&ec2).await;
@@ -346,7 +346,7 @@ async fn fault_48_the_source_dest_check_is_read_and_switched_off() {
     .await;
     let ec2 = ec2(&fake);
     let eni = "eni-0a".parse().unwrap();
-    let facts = EniFacts {
+    let facts = EniAttributes {
         source_dest_check: true,
         attached: true,
         zone: "eu-west-1a".to_owned(),

@@ -10,9 +10,9 @@ use vipd_api::proto::{self, OrderRequest, Status, TransferLeaderRequest};
 use vipd_api::rescue;
 use vipd_api::routes::key;
 use vipd_api::verdict::Verdict;
-use vipd_api::words::FailureKind;
+use vipd_api::words::AdminFailureKind;
 use vipd_model::RouteKey;
-use vipd_node::rpc::admin_handler::{AdminHandler, Failure};
+use vipd_node::rpc::admin_handler::{AdminFailure, AdminHandler};
 use vipd_runtime::simulated::true_now;
 
 use super::{Operator, secs};
@@ -48,7 +48,7 @@ impl Operator<'_> {
             let words = line.split(' ').map(str::to_owned).collect();
             match self.call(|member| run(member, words, is_forced)).await {
                 // The drain is in force, but waits in vain for the route table that EC2 denies.
-                Err(failure) if failure.kind() == FailureKind::Failed && self.has_denied_table() => {}
+                Err(failure) if failure.kind() == AdminFailureKind::Failed && self.has_denied_table() => {}
                 Err(failure) => return Err(format!("vipd answers: {}", failure.cause)),
                 Ok(()) => {}
             }
@@ -131,8 +131,8 @@ async fn run(member: AdminHandler, words: Vec<String>, force: bool) -> Result<()
         }
         _ => {
             let cause = format!("the table cannot run vipctl {words:?}");
-            return Err(proto::Failure { kind: FailureKind::Usage.into(), cause, next: String::new() });
+            return Err(proto::Failure { kind: AdminFailureKind::Usage.into(), cause, next: String::new() });
         }
     };
-    answer.map_err(|Failure(failure)| failure)
+    answer.map_err(|AdminFailure(failure)| failure)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd_model::{Health, NoticeKind};
+use vipd_model::{Health, HostNoticeKind};
 use vipd_node::rpc::admin_handler::AdminHandler;
 
 use super::{Operator, REBOOT, ensure, secs};
@@ -89,11 +89,11 @@ impl Operator<'_> {
 
     pub(super) async fn give_notice(&mut self, notice: Notice) -> Result<(), BrokenProperty> {
         let (kind, lead_time) = match notice {
-            Notice::Spot => (NoticeKind::SpotInterruption, Some(secs(120))),
-            Notice::Termination => (NoticeKind::Termination, None),
+            Notice::Spot => (HostNoticeKind::SpotInterruption, Some(secs(120))),
+            Notice::Termination => (HostNoticeKind::Termination, None),
             // The last two minutes begin while vipd already has the notice.
-            Notice::NearEvent => (NoticeKind::ScheduledEvent, Some(secs(122))),
-            Notice::DistantEvent => (NoticeKind::ScheduledEvent, Some(secs(600))),
+            Notice::NearEvent => (HostNoticeKind::ScheduledEvent, Some(secs(122))),
+            Notice::DistantEvent => (HostNoticeKind::ScheduledEvent, Some(secs(600))),
         };
         self.world.env.referee.log(&format!("{notice:?} on seat {OWNER}"));
         self.world.seats[OWNER].give_notice(kind, lead_time);

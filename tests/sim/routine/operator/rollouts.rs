@@ -5,7 +5,7 @@ use std::time::Duration;
 use vipd_node::rpc::admin_handler::AdminHandler;
 use vipd_runtime::simulated::true_now;
 
-use vipd_engine::decide::Stop;
+use vipd_engine::decide::StopScope;
 
 use super::{Operator, REBOOT, REPORTS, STEP, secs};
 use crate::checks::BrokenProperty;
@@ -46,7 +46,7 @@ impl Operator<'_> {
         }
     }
 
-    pub(super) async fn restart_all(&mut self, order: Order, what: Stop) -> Result<(), BrokenProperty> {
+    pub(super) async fn restart_all(&mut self, order: Order, what: StopScope) -> Result<(), BrokenProperty> {
         for seat in order.hosts() {
             if self.cell.state.is_sound() {
                 self.expect_open_gate().await;

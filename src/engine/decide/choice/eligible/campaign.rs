@@ -4,49 +4,50 @@
 
 use std::cmp::Reverse;
 
-use crate::decide::Refusal;
-use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::members::{Access, MemberState};
-use crate::decide::choice::evidence::service::Service;
-use vipd_model::{Name, NoticeUrgency};
+use crate::decide::RequestRefusal;
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::evidence::members::{MemberState, RouteTableAccess};
+use crate::decide::choice::evidence::service::ServiceGrade;
+use vipd_model::{HostNoticeUrgency, Name};
 
 /// Fields are compared in order, and the lowest rank campaigns first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank<'a> {
+struct CampaignRank<'a> {
     cannot_get_clients: bool,
-    service: Service,
-    access: Access,
-    notice: NoticeUrgency,
+    service: ServiceGrade,
+    access: RouteTableAccess,
+    notice: HostNoticeUrgency,
     has_sick_disk: bool,
     priority: Reverse<u32>,
     name: &'a Name,
 }
 
-fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
-    Rank {
-        cannot_get_clients: member.access == Access::NoTable || member.service() == Service::Down,
-        service: member.service(),
+fn rank<'a>(member: &MemberState<'a>) -> CampaignRank<'a> {
+    CampaignRank {
+        cannot_get_clients: member.access == RouteTableAccess::NoTable
+            || member.grade() == ServiceGrade::Down,
+        service: member.grade(),
         access: member.access,
         notice: member.notice_urgency(),
-        has_sick_disk: member.disk().is_some(),
-        priority: Reverse(member.agreed.priority),
+        has_sick_disk: member.disk_problem().is_some(),
+        priority: Reverse(member.membership.priority),
         name: member.name(),
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Returns how many other followers should campaign before this member after the leader has died.
-    pub(crate) fn place_among_followers(&self) -> usize {
+    pub(crate) fn campaign_position(&self) -> usize {
         let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
         let is_better = |other: &&MemberState<'_>| {
             // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
             // all followers agree on the order. Reports can be missing if the leader dies before the followers have
             // exchanged any.
             if !other.has_reported()
-                && matches!(self.objections(other).first(), Some(Refusal::Unreachable(_)))
+                && matches!(self.objections(other).first(), Some(RequestRefusal::Unreachable(_)))
             {
-                return (Reverse(other.agreed.priority), other.name())
-                    < (Reverse(me.agreed.priority), me.name());
+                return (Reverse(other.membership.priority), other.name())
+                    < (Reverse(me.membership.priority), me.name());
             }
             self.will_campaign(other) && rank(other) < rank(me)
         };
@@ -58,8 +59,10 @@ impl Facts<'_> {
     /// whose log lags also campaigns, in the usual order, because it is unaware of the lag.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
-            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
-            Refusal::Unhealthy(..) => member.service() == Service::Partial,
+            RequestRefusal::Ec2Unreachable(..)
+            | RequestRefusal::PermissionDenied(..)
+            | RequestRefusal::Lagging(..) => true,
+            RequestRefusal::Unhealthy(..) => member.grade() == ServiceGrade::Partial,
             _ => false,
         })
     }

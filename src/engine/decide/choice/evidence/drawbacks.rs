@@ -5,19 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::members::{MemberState, Members};
+use super::members::{MemberState, MemberStates};
 use super::reachability::PortFinding;
-use super::service::Service;
+use super::service::ServiceGrade;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Declared, Health, PORTS_MAX, Part, PortSet};
+use vipd_model::{DeclaredService, Health, PORTS_MAX, PortSet, ServicePart};
 
 /// What is known about a member's service, beyond its health checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Drawbacks {
+pub struct MemberDrawbacks {
     /// The declared parts that work on another member, but not on this one. The flag is true if the part is expected.
-    lacking: BTreeMap<Part, bool>,
+    lacking_parts: BTreeMap<ServicePart, bool>,
     /// The empty backends for which its clients have to leave.
-    emptied: Vec<Part>,
+    empty_backends: Vec<ServicePart>,
     /// The ports, declared or not, that the probes reach on another member, but not on this one.
     missing_ports: PortSet,
     /// Whether the probes reach any of its ports.
@@ -30,14 +30,14 @@ pub struct Drawbacks {
     proxies_down: Option<u32>,
     are_all_proxies_down: bool,
     /// The required backends that run on backup servers alone.
-    on_backups: BTreeSet<Part>,
+    on_backups: BTreeSet<ServicePart>,
     /// Whether the member serves in full. If not, its clients are better off without its drawbacks.
-    serves: bool,
+    serves_in_full: bool,
 }
 
 /// How a target compares with the member that has the clients. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Drawback {
+pub enum TargetDrawback {
     None,
     /// That is no loss, but no proof of a gain either: the target may have forgotten that an assignee is in maintenance.
     FewerProxiesDown,
@@ -50,39 +50,39 @@ pub enum Drawback {
     LacksNewPart,
     MissingPort(u16),
     /// The target lacks this many expected parts, but the clients of a failing member do not get them now either.
-    SharesLack(usize),
+    LacksSameParts(usize),
     /// The clients would lose this many expected parts.
     LosesParts(usize),
     /// The target accepts no client.
     LosesAll,
 }
 
-impl Drawback {
+impl TargetDrawback {
     /// The worst difference that is no loss.
     pub const HARMLESS: Self = Self::FewerProxiesDown;
     /// The worst drawback that costs the clients nothing that is expected.
-    pub const TOLERABLE: Self = Self::SharesLack(usize::MAX);
+    pub const TOLERABLE: Self = Self::LacksSameParts(usize::MAX);
     pub const WORST: Self = Self::LosesAll;
 
     pub fn lacks_expected_part(self) -> bool {
-        self >= Self::SharesLack(0)
+        self >= Self::LacksSameParts(0)
     }
 
     /// What clients would get from a target with this drawback and the grade `service`.
-    pub fn lowers(self, service: Service) -> Service {
-        if self >= Self::LacksNewPart { service.max(Service::Partial) } else { service }
+    pub fn effective_grade(self, service: ServiceGrade) -> ServiceGrade {
+        if self >= Self::LacksNewPart { service.max(ServiceGrade::Partial) } else { service }
     }
 }
 
 /// Describes a member whose health is [`Health::Absent`] for the reason `why`.
-pub(crate) fn without_haproxy(why: &str) -> String {
+pub(crate) fn describe_absent_haproxy(why: &str) -> String {
     format!("its HAProxy does not seem to run ({why})")
 }
 
-impl Drawbacks {
+impl MemberDrawbacks {
     pub const NONE: Self = Self {
-        lacking: BTreeMap::new(),
-        emptied: Vec::new(),
+        lacking_parts: BTreeMap::new(),
+        empty_backends: Vec::new(),
         missing_ports: PortSet::EMPTY,
         is_reached: false,
         accepts_nobody: false,
@@ -90,143 +90,148 @@ impl Drawbacks {
         proxies_down: None,
         are_all_proxies_down: false,
         on_backups: BTreeSet::new(),
-        serves: false,
+        serves_in_full: false,
     };
 
     /// Compares this member, as a target, with `source`, which has the clients.
-    pub fn compared_with(&self, source: &Self) -> Drawback {
-        if self.accepts_nobody && !(source.accepts_nobody && source.serves) {
-            return Drawback::LosesAll;
+    pub fn compared_with(&self, source: &Self) -> TargetDrawback {
+        if self.accepts_nobody && !(source.accepts_nobody && source.serves_in_full) {
+            return TargetDrawback::LosesAll;
         }
-        self.in_declared_parts(source).max(self.in_anything_else(source))
+        self.compare_declared_parts(source).max(self.compare_ports_and_proxies(source))
     }
 
-    fn in_declared_parts(&self, source: &Self) -> Drawback {
+    fn compare_declared_parts(&self, source: &Self) -> TargetDrawback {
         // A target whose backend is empty too looks healthy only until the clients arrive, and would pass them on.
-        if source.emptied.iter().any(|backend| self.lacking.contains_key(backend)) {
-            return Drawback::LosesParts(self.lacking.len());
+        if source.empty_backends.iter().any(|backend| self.lacking_parts.contains_key(backend)) {
+            return TargetDrawback::LosesParts(self.lacking_parts.len());
         }
-        let is_shared = |part: &Part| source.lacking.contains_key(part);
-        let lacking = || self.lacking.iter().filter(|(part, _)| !(source.serves && is_shared(part)));
+        let is_shared = |part: &ServicePart| source.lacking_parts.contains_key(part);
+        let lacking =
+            || self.lacking_parts.iter().filter(|(part, _)| !(source.serves_in_full && is_shared(part)));
         let expected = || lacking().filter(|(_, is_expected)| **is_expected);
         let lost = expected().filter(|(part, _)| !is_shared(part) && !source.are_all_proxies_down);
         match (lost.count(), expected().count(), lacking().count()) {
-            (0, 0, 0) => Drawback::None,
-            (0, 0, _) => Drawback::LacksNewPart,
-            (0, expected, _) => Drawback::SharesLack(expected),
-            (lost, _, _) => Drawback::LosesParts(lost),
+            (0, 0, 0) => TargetDrawback::None,
+            (0, 0, _) => TargetDrawback::LacksNewPart,
+            (0, expected, _) => TargetDrawback::LacksSameParts(expected),
+            (lost, _, _) => TargetDrawback::LosesParts(lost),
         }
     }
 
-    fn in_anything_else(&self, source: &Self) -> Drawback {
+    fn compare_ports_and_proxies(&self, source: &Self) -> TargetDrawback {
         // A lost host misses every port, which is no reason to accept a target that misses one.
         let is_shared = |port: &u16| source.is_reached && source.missing_ports.contains(*port);
         if let Some(port) = self.missing_ports.iter().find(|port| !is_shared(port)) {
-            return Drawback::MissingPort(port);
+            return TargetDrawback::MissingPort(port);
         }
-        if self.is_full && !(source.is_full && source.serves) {
-            return Drawback::AtMaxconn;
+        if self.is_full && !(source.is_full && source.serves_in_full) {
+            return TargetDrawback::AtMaxconn;
         }
         let on_backups = self.on_backups.iter().filter(|backend| !source.serves_without(backend)).count();
         // Clients that have to escape are best off where the fewest proxies are down.
-        let usual = if source.serves { source.proxies_down } else { Some(0) };
+        let usual = if source.serves_in_full { source.proxies_down } else { Some(0) };
         let counts = self.proxies_down.zip(usual);
         if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
-            return Drawback::OnBackups(
+            return TargetDrawback::OnBackups(
                 on_backups,
                 counts.map_or(0, |(here, usual)| here.saturating_sub(usual)),
             );
         }
         match counts {
-            Some((here, usual)) if here > usual => Drawback::MoreProxiesDown(here - usual),
-            Some((here, usual)) if here < usual => Drawback::FewerProxiesDown,
-            Some(_) | None => Drawback::None,
+            Some((here, usual)) if here > usual => TargetDrawback::MoreProxiesDown(here - usual),
+            Some((here, usual)) if here < usual => TargetDrawback::FewerProxiesDown,
+            Some(_) | None => TargetDrawback::None,
         }
     }
 
     /// Returns true if this member keeps its clients although it lacks the real servers of `backend`.
-    fn serves_without(&self, backend: &Part) -> bool {
-        self.serves && (self.on_backups.contains(backend) || self.lacking.contains_key(backend))
+    fn serves_without(&self, backend: &ServicePart) -> bool {
+        self.serves_in_full && (self.on_backups.contains(backend) || self.lacking_parts.contains_key(backend))
     }
 }
 
-impl Members<'_> {
-    pub fn drawbacks(&self, member: &MemberState<'_>) -> Drawbacks {
+impl MemberStates<'_> {
+    pub fn drawbacks(&self, member: &MemberState<'_>) -> MemberDrawbacks {
         let report = member.last_report();
         let missing_ports = self.missing_ports(member);
         let is_reached = self.answers_probes(member.name());
         // A lost host misses every port, which says nothing about what its clients had.
-        let lacking = self.lacking(member, if is_reached { missing_ports } else { PortSet::EMPTY });
-        let parts = || member.declared().into_iter().flat_map(Declared::iter);
+        let lacking = self.lacking_parts(member, if is_reached { missing_ports } else { PortSet::EMPTY });
+        let parts = || member.declared().into_iter().flat_map(DeclaredService::iter);
         let has_address = parts().any(|entry| entry.part.is_address() && entry.state.works());
         // A member that binds only the VIP cannot be probed.
         let is_vip_only = has_address && report.is_some_and(|report| report.service_ports.is_empty());
         let is_closed = !is_reached && !missing_ports.is_empty() && !is_vip_only;
         let emptied =
-            parts().filter(|entry| entry.is_down_as_empty() && member.service() == Service::Partial);
-        Drawbacks {
-            emptied: emptied.map(|entry| entry.part.clone()).collect(),
-            accepts_nobody: is_closed || (!has_address && lacking.keys().any(Part::is_address)),
-            lacking,
+            parts().filter(|entry| entry.is_down_as_empty() && member.grade() == ServiceGrade::Partial);
+        MemberDrawbacks {
+            empty_backends: emptied.map(|entry| entry.part.clone()).collect(),
+            accepts_nobody: is_closed || (!has_address && lacking.keys().any(ServicePart::is_address)),
+            lacking_parts: lacking,
             missing_ports,
             are_all_proxies_down: report.is_some_and(|report| report.are_all_proxies_down),
             on_backups: report
                 .iter()
                 .flat_map(|report| &report.on_backups)
                 .cloned()
-                .map(Part::Backend)
+                .map(ServicePart::Backend)
                 .collect(),
             is_reached,
             is_full: report.is_some_and(|report| report.is_full),
             proxies_down: report
                 .filter(|report| !report.has_unknown_backends)
                 .and_then(|report| report.proxies_down),
-            serves: member.service() <= Service::Unknown,
+            serves_in_full: member.grade() <= ServiceGrade::Unknown,
         }
     }
 
     /// Compares `target` with `source`, which has the clients.
-    pub fn drawback(&self, target: &MemberState<'_>, source: &MemberState<'_>) -> Drawback {
+    pub fn drawback(&self, target: &MemberState<'_>, source: &MemberState<'_>) -> TargetDrawback {
         if target.name() == source.name() {
-            return Drawback::None;
+            return TargetDrawback::None;
         }
         self.drawbacks(target).compared_with(&self.drawbacks(source))
     }
 
     /// Explains what the clients of `source` would lose on `target`, if anything.
     pub fn why_worse(&self, target: &MemberState<'_>, source: &MemberState<'_>) -> Option<String> {
-        if !source.service().is_up() {
+        if !source.grade().is_up() {
             return None;
         }
         match &target.last_report()?.health {
-            Health::Absent(why) => Some(without_haproxy(why)),
-            Health::Unhealthy(why) if !source.service().is_matched_by(target.service()) => Some(why.clone()),
+            Health::Absent(why) => Some(describe_absent_haproxy(why)),
+            Health::Unhealthy(why) if !source.grade().is_matched_by(target.grade()) => Some(why.clone()),
             _ => Some(self.drawback(target, source))
-                .filter(|drawback| *drawback > Drawback::HARMLESS)
+                .filter(|drawback| *drawback > TargetDrawback::HARMLESS)
                 .map(|drawback| self.describe(drawback, target)),
         }
     }
 
     /// Puts a drawback of `target` into words.
-    pub fn describe(&self, drawback: Drawback, target: &MemberState<'_>) -> String {
-        let Drawbacks { lacking, missing_ports, on_backups, .. } = self.drawbacks(target);
-        let listed = |part: &Part| target.declared()?.get(part).filter(|entry| entry.state.is_lacking());
+    pub fn describe(&self, drawback: TargetDrawback, target: &MemberState<'_>) -> String {
+        let MemberDrawbacks { lacking_parts: lacking, missing_ports, on_backups, .. } =
+            self.drawbacks(target);
+        let listed =
+            |part: &ServicePart| target.declared()?.get(part).filter(|entry| entry.state.is_lacking());
         let lacks = |entry| format!("it lacks {entry}");
         let closed = |port| format!("no other member can connect to its port {port}");
         match drawback {
-            Drawback::None => "nothing differs".to_owned(),
-            Drawback::FewerProxiesDown => "fewer of its frontends and backends are down".to_owned(),
-            Drawback::MoreProxiesDown(_) => "more of its frontends or backends are down".to_owned(),
-            Drawback::OnBackups(..) => {
+            TargetDrawback::None => "nothing differs".to_owned(),
+            TargetDrawback::FewerProxiesDown => "fewer of its frontends and backends are down".to_owned(),
+            TargetDrawback::MoreProxiesDown(_) => "more of its frontends or backends are down".to_owned(),
+            TargetDrawback::OnBackups(..) => {
                 let backends: Vec<String> = on_backups.iter().map(ToString::to_string).collect();
                 format!("it has only backup servers for {}", backends.join(" and "))
             }
-            Drawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
-            Drawback::MissingPort(port) => listed(&Part::Port(port)).map_or_else(|| closed(port), lacks),
-            Drawback::LacksNewPart
-            | Drawback::SharesLack(_)
-            | Drawback::LosesParts(_)
-            | Drawback::LosesAll => {
+            TargetDrawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
+            TargetDrawback::MissingPort(port) => {
+                listed(&ServicePart::Port(port)).map_or_else(|| closed(port), lacks)
+            }
+            TargetDrawback::LacksNewPart
+            | TargetDrawback::LacksSameParts(_)
+            | TargetDrawback::LosesParts(_)
+            | TargetDrawback::LosesAll => {
                 let worst = lacking.keys().filter_map(listed).min_by_key(|entry| !entry.is_expected);
                 worst.map(lacks).or(missing_ports.iter().next().map(closed)).unwrap_or_default()
             }
@@ -234,13 +239,13 @@ impl Members<'_> {
     }
 
     /// A part that works nowhere is left out, because it says nothing about where the clients are best off.
-    fn lacking(&self, member: &MemberState<'_>, missing_ports: PortSet) -> BTreeMap<Part, bool> {
+    fn lacking_parts(&self, member: &MemberState<'_>, missing_ports: PortSet) -> BTreeMap<ServicePart, bool> {
         let Some(declared) = member.declared() else { return BTreeMap::new() };
         let lists = self.iter().filter_map(MemberState::declared);
         let listed = lists.flat_map(|other| declared.lacking_but_working_in(other)).cloned();
         // The probes find a closed port seconds before its member lists it.
-        let closed = missing_ports.iter().map(Part::Port).filter(|port| declared.get(port).is_some());
-        let parts: BTreeSet<Part> = listed.chain(closed).collect();
+        let closed = missing_ports.iter().map(ServicePart::Port).filter(|port| declared.get(port).is_some());
+        let parts: BTreeSet<ServicePart> = listed.chain(closed).collect();
         parts.into_iter().map(|part| (part.clone(), self.is_expected(&part))).collect()
     }
 
@@ -259,7 +264,7 @@ impl Members<'_> {
         let is_missing = |port: &u16| {
             !views().any(|ports| ports.open.contains(*port))
                 && (views().any(|ports| ports.misses(*port))
-                    || report.declared.state(&Part::Port(*port)).is_lacking()
+                    || report.declared.state(&ServicePart::Port(*port)).is_lacking()
                     || (offered().all(|own| own != *port) && is_complete()))
         };
         self.reached_ports().into_iter().filter(is_missing).collect()

@@ -8,27 +8,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::members::MemberState;
-use super::service::Service;
-use super::standing::{Standing, Standings};
-use crate::decide::choice::Facts;
-use crate::ledger::{Cause, Ledger, Move};
-use vipd_model::{Declared, Name, Part, PartState, Resource, Time};
+use super::service::ServiceGrade;
+use super::standing::{MemberStanding, MemberStandings};
+use crate::decide::choice::PlacementFacts;
+use crate::ledger::{Ledger, MoveRecord, SwitchoverCause};
+use vipd_model::{DeclaredService, Name, RouteResource, ServicePart, ServicePartState, Time};
 
 #[derive(Clone, Debug)]
-struct Loss {
+struct ServiceLoss {
     /// The member on which the clients had `parts`.
-    former: Name,
+    former_assignee: Name,
     /// The member that lacks them.
     assignee: Name,
-    parts: Vec<Part>,
+    parts: Vec<ServicePart>,
     /// Since when `former` has been able to give the clients one of the parts back.
     ready_since: Option<Time>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Losses(BTreeMap<Resource, Loss>);
+pub(crate) struct ServiceLosses(BTreeMap<RouteResource, ServiceLoss>);
 
-impl Losses {
+impl ServiceLosses {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -36,28 +36,28 @@ impl Losses {
     /// Adds what the moves between `facts.ledger` and `newer` have cost.
     pub(crate) fn after_moves(
         &self,
-        facts: &Facts<'_>,
-        standings: &Standings,
+        facts: &PlacementFacts<'_>,
+        standings: &MemberStandings,
         newer: &Ledger,
-        resources: Vec<Resource>,
+        resources: Vec<RouteResource>,
     ) -> Self {
-        let loss_of = |resource: &Resource| {
+        let loss_of = |resource: &RouteResource| {
             let (from, to) = facts.ledger.assignee_of(resource).zip(newer.assignee_of(resource))?;
             let earlier = self.0.get(resource);
-            if from == to || earlier.is_some_and(|loss| loss.former == *to) {
+            if from == to || earlier.is_some_and(|loss| loss.former_assignee == *to) {
                 return earlier.cloned();
             }
             let is_assigned = newer.assignment.assignees.contains_key(resource);
             let is_unasked = if is_assigned {
-                facts.has_to_give_way(standings, from)
+                facts.must_give_up_clients(standings, from)
             } else {
-                newer.last_move().is_some_and(is_unasked)
+                newer.last_move().is_some_and(is_involuntary)
             };
             if !is_unasked || newer.drained.contains(from) {
                 return None;
             }
-            let lasting =
-                earlier.and_then(|loss| facts.rest_of(Loss { assignee: to.clone(), ..loss.clone() }));
+            let lasting = earlier
+                .and_then(|loss| facts.remaining_loss(ServiceLoss { assignee: to.clone(), ..loss.clone() }));
             lasting.or_else(|| facts.cost_of_move(from, to))
         };
         Self(
@@ -69,39 +69,46 @@ impl Losses {
     }
 
     /// Drops the losses that have ended, and follows the former members.
-    pub(crate) fn next(&self, facts: &Facts<'_>) -> Self {
+    pub(crate) fn next(&self, facts: &PlacementFacts<'_>) -> Self {
         // The assignment would cancel a return that has lost its motive before EC2 has accepted it.
-        let has_returned = |resource: &Resource, loss: &Loss| {
-            facts.ledger.assignee_of(resource) == Some(&loss.former)
+        let has_returned = |resource: &RouteResource, loss: &ServiceLoss| {
+            facts.ledger.assignee_of(resource) == Some(&loss.former_assignee)
                 && !facts.ledger.assignment.unconfirmed.contains_key(resource)
         };
         let open = self.0.iter().filter(|(resource, loss)| !has_returned(resource, loss));
         Self(
-            open.filter_map(|(resource, loss)| Some((resource.clone(), facts.rest_of(loss.clone())?)))
+            open.filter_map(|(resource, loss)| Some((resource.clone(), facts.remaining_loss(loss.clone())?)))
                 .collect(),
         )
     }
 }
 
-fn is_unasked(moved: &Move) -> bool {
+fn is_involuntary(moved: &MoveRecord) -> bool {
     !matches!(
         moved.cause(),
-        Some(Cause::Operator | Cause::Drain | Cause::Membership | Cause::Failback | Cause::Return)
+        Some(
+            SwitchoverCause::Operator
+                | SwitchoverCause::Drain
+                | SwitchoverCause::Membership
+                | SwitchoverCause::Failback
+                | SwitchoverCause::Return
+        )
     )
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// If the clients of `resource` would regain a lost part on `name`, returns how much longer they have to wait.
-    pub(crate) fn regain_wait(&self, resource: &Resource, name: &Name) -> Option<Duration> {
-        let loss = self.losses.0.get(resource).filter(|loss| loss.former == *name && !self.is_paused())?;
+    pub(crate) fn regain_wait(&self, resource: &RouteResource, name: &Name) -> Option<Duration> {
+        let loss =
+            self.losses.0.get(resource).filter(|loss| loss.former_assignee == *name && !self.is_paused())?;
         Some(self.return_wait(name).saturating_sub(self.now.since(loss.ready_since?)))
     }
 
     /// Like [`Self::regain_wait`], for the clients that go where the VIP goes. Also returns one of the parts.
-    pub(crate) fn regain_with_vip(&self, name: &Name) -> Option<(Duration, &Part)> {
+    pub(crate) fn regain_with_vip(&self, name: &Name) -> Option<(Duration, &ServicePart)> {
         let assignment = &self.ledger.assignment;
         let follows_vip =
-            |resource: &Resource| !assignment.is_zonal || !assignment.assignees.contains_key(resource);
+            |resource: &RouteResource| !assignment.is_zonal || !assignment.assignees.contains_key(resource);
         let here = self
             .losses
             .0
@@ -113,48 +120,55 @@ impl Facts<'_> {
 
     /// A part that the clients of `resource` have lost, and the member on which they had it. Prefers a part that they would
     /// regain there.
-    pub(crate) fn lost_part(&self, resource: &Resource) -> Option<(&Part, &Name)> {
+    pub(crate) fn lost_part(&self, resource: &RouteResource) -> Option<(&ServicePart, &Name)> {
         let loss = self.losses.0.get(resource)?;
         let part = loss.parts.iter().min_by_key(|part| !self.would_regain(loss, part))?;
-        Some((part, &loss.former))
+        Some((part, &loss.former_assignee))
     }
 
-    fn would_regain(&self, loss: &Loss, part: &Part) -> bool {
-        let lists = self.list_of(&loss.former).zip(self.list_of(&loss.assignee));
+    fn would_regain(&self, loss: &ServiceLoss, part: &ServicePart) -> bool {
+        let lists = self.declared_parts_of(&loss.former_assignee).zip(self.declared_parts_of(&loss.assignee));
         lists.is_some_and(|(there, here)| here.state(part).is_lacking() && there.state(part).works())
     }
 
     /// The assignment stores no cause. But a member that serves, and stays, loses a resource only because somebody wants that.
-    fn has_to_give_way(&self, standings: &Standings, name: &Name) -> bool {
+    fn must_give_up_clients(&self, standings: &MemberStandings, name: &Name) -> bool {
         let has_notice = self.members.get(name).is_some_and(|member| member.notice_urgency().is_leaving());
-        has_notice || standings.of(name) != Standing::SERVING
+        has_notice || standings.of(name) != MemberStanding::SERVING
     }
 
-    fn cost_of_move(&self, from: &Name, to: &Name) -> Option<Loss> {
-        let has_failed = self.members.get(from)?.service() > Service::Unknown;
+    fn cost_of_move(&self, from: &Name, to: &Name) -> Option<ServiceLoss> {
+        let has_failed = self.members.get(from)?.grade() > ServiceGrade::Unknown;
         // The failure that has moved the clients may have taken the part a moment earlier.
-        let had = self.list_of(from)?.iter().filter(|entry| {
-            entry.state.works() || (entry.is_expected && (has_failed || entry.state == PartState::Unknown))
+        let had = self.declared_parts_of(from)?.iter().filter(|entry| {
+            entry.state.works()
+                || (entry.is_expected && (has_failed || entry.state == ServicePartState::Unknown))
         });
         let parts = had.map(|entry| entry.part.clone()).collect();
-        self.rest_of(Loss { former: from.clone(), assignee: to.clone(), parts, ready_since: None })
+        self.remaining_loss(ServiceLoss {
+            former_assignee: from.clone(),
+            assignee: to.clone(),
+            parts,
+            ready_since: None,
+        })
     }
 
     /// Returns `loss` without the parts that its assignee has gained, or that the operator has retired.
-    fn rest_of(&self, mut loss: Loss) -> Option<Loss> {
-        let (_, here) = self.list_of(&loss.former).zip(self.list_of(&loss.assignee))?;
+    fn remaining_loss(&self, mut loss: ServiceLoss) -> Option<ServiceLoss> {
+        let (_, here) =
+            self.declared_parts_of(&loss.former_assignee).zip(self.declared_parts_of(&loss.assignee))?;
         loss.parts.retain(|part| here.get(part).is_some_and(|entry| !entry.state.works()));
         let is_fit = |member: &MemberState<'_>| {
-            member.is_reporting() && !member.is_stopping() && member.service() == Service::Healthy
+            member.is_reporting() && !member.is_stopping() && member.grade() == ServiceGrade::Healthy
         };
-        let would_regain = |part: &Part| self.would_regain(&loss, part);
-        let is_ready =
-            self.members.get(&loss.former).is_some_and(is_fit) && loss.parts.iter().any(would_regain);
+        let would_regain = |part: &ServicePart| self.would_regain(&loss, part);
+        let is_ready = self.members.get(&loss.former_assignee).is_some_and(is_fit)
+            && loss.parts.iter().any(would_regain);
         loss.ready_since = is_ready.then(|| loss.ready_since.unwrap_or(self.now));
         (!loss.parts.is_empty()).then_some(loss)
     }
 
-    fn list_of(&self, name: &Name) -> Option<&Declared> {
+    fn declared_parts_of(&self, name: &Name) -> Option<&DeclaredService> {
         self.members.get(name)?.declared()
     }
 }

@@ -3,16 +3,17 @@
 
 use std::ops::Deref;
 
-use super::service::Service;
+use super::service::ServiceGrade;
 use crate::decide::timing::REPORT_DEADLINE;
-use crate::decide::{Contact, Peer};
+use crate::decide::{PeerContact, PeerReport};
 use vipd_model::{
-    Declared, DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Part, Resource, Time, Vip,
+    DeclaredService, DiskProblem, Health, HostNotice, HostNoticeUrgency, MemberDescription, Name,
+    RouteResource, ServicePart, Time, Vip,
 };
 
 /// Which route tables a member can change. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Access {
+pub enum RouteTableAccess {
     AllTables,
     /// The member lacks permission for some tables.
     SomeTables,
@@ -22,7 +23,7 @@ pub enum Access {
 
 /// Why a member that may be working gives up its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Departure {
+pub enum DepartureKind {
     /// The member's HAProxy can go on serving, so the clients need not settle for less.
     Planned,
     /// The host is shutting down, or an operator insists.
@@ -32,46 +33,46 @@ pub enum Departure {
 /// What is known of one member now.
 pub struct MemberState<'a> {
     /// The member's entry in the Raft membership.
-    pub agreed: &'a Member,
+    pub membership: &'a MemberDescription,
     pub is_me: bool,
     pub is_voter: bool,
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
-    pub report: Option<PeerRef<'a>>,
+    pub report: Option<PeerReportRef<'a>>,
     /// True if `report` shows a failure of the member's HAProxy or service port.
     pub reports_failure: bool,
-    pub access: Access,
+    pub access: RouteTableAccess,
     /// The send time of the latest append that the member has acknowledged.
-    pub acknowledged: Option<Time>,
+    pub acknowledged_at: Option<Time>,
     /// True if the member is acknowledging this leader's appends. Also true during the grace period after an election,
     /// and whenever the local member is not the leader.
-    pub acknowledges: bool,
+    pub is_acknowledging: bool,
     /// True if the member has really acknowledged an append recently. Unlike `acknowledges`, this requires an actual
     /// response even just after an election.
-    pub has_answered: bool,
+    pub has_acknowledged_recently: bool,
     /// True if the member's host forwards new connections to another member.
-    pub forwards: bool,
+    pub is_forwarding: bool,
     pub can_receive_elastic_ips: bool,
     /// Whether it has reported its secondary addresses.
     pub knows_private_ips: bool,
     /// What the local member has observed of this member.
-    pub contact: Contact,
+    pub contact: PeerContact,
     /// True if the member's kernel refuses the local member's probes, which shows that the host runs.
     pub refuses_probes: bool,
     /// True while the cluster waits for the member's vipd to restart.
     pub is_awaited: bool,
 }
 
-/// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.
-pub enum PeerRef<'a> {
-    Received(&'a Peer),
-    Own(Box<Peer>),
+/// A member's report. The local one is boxed, because a `PeerReport` is much larger than the rest of a `MemberState`.
+pub enum PeerReportRef<'a> {
+    Received(&'a PeerReport),
+    Own(Box<PeerReport>),
 }
 
-impl Deref for PeerRef<'_> {
-    type Target = Peer;
+impl Deref for PeerReportRef<'_> {
+    type Target = PeerReport;
 
-    fn deref(&self) -> &Peer {
+    fn deref(&self) -> &PeerReport {
         match self {
             Self::Received(report) => report,
             Self::Own(report) => report,
@@ -80,24 +81,27 @@ impl Deref for PeerRef<'_> {
 }
 
 /// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
-pub(crate) fn is_healthy(report: &Peer, access: Access) -> bool {
-    let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
-    report.reachable && can_vote && access != Access::NoTable && Service::of(report) == Service::Healthy
+pub(crate) fn is_healthy(report: &PeerReport, access: RouteTableAccess) -> bool {
+    let can_vote = !matches!(report.disk_problem, Some(DiskProblem::Stalled(_)));
+    report.is_reachable
+        && can_vote
+        && access != RouteTableAccess::NoTable
+        && ServiceGrade::of(report) == ServiceGrade::Healthy
 }
 
 impl<'a> MemberState<'a> {
     pub fn name(&self) -> &'a Name {
-        &self.agreed.name
+        &self.membership.name
     }
 
     /// Its last report, however old.
-    pub(super) fn last_report(&self) -> Option<&Peer> {
+    pub(super) fn last_report(&self) -> Option<&PeerReport> {
         self.report.as_deref()
     }
 
     /// Returns the member's last report, or `None` if it has stopped reporting.
-    pub(super) fn current_report(&self) -> Option<&Peer> {
-        self.last_report().filter(|report| report.reachable)
+    pub(super) fn current_report(&self) -> Option<&PeerReport> {
+        self.last_report().filter(|report| report.is_reachable)
     }
 
     /// Returns true if the member has reported since this process started.
@@ -111,34 +115,35 @@ impl<'a> MemberState<'a> {
 
     /// Returns true if the member is both sending reports and acknowledging this leader's appends.
     pub fn is_present(&self) -> bool {
-        self.current_report().is_some() && self.acknowledges
+        self.current_report().is_some() && self.is_acknowledging
     }
 
     /// Returns true if the member is a voter, is present, and is neither a witness nor drained.
     pub fn may_get_clients(&self) -> bool {
-        self.is_voter && !self.agreed.witness && !self.is_drained && (self.is_me || self.is_present())
+        self.is_voter && !self.membership.witness && !self.is_drained && (self.is_me || self.is_present())
     }
 
     /// Returns how well the member serves clients, according to its last report.
-    pub fn service(&self) -> Service {
-        self.last_report().map_or(Service::Unknown, Service::of)
+    pub fn grade(&self) -> ServiceGrade {
+        self.last_report().map_or(ServiceGrade::Unknown, ServiceGrade::of)
     }
 
     /// Returns how well the member currently serves the clients of `vip`. Pass `None` for an Elastic IP, which needs no
     /// VIP on the interface. A member that does not report may be dead, so we assume that it serves nobody.
-    pub fn serves(&self, vip: Option<Vip>) -> Service {
-        let has_address =
-            |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
-        self.current_report().filter(has_address).map_or(Service::Down, Service::of)
+    pub fn grade_for(&self, vip: Option<Vip>) -> ServiceGrade {
+        let has_address = |report: &&PeerReport| {
+            vip.is_none_or(|vip| report.has_addresses && !report.refused_vips.contains(&vip))
+        };
+        self.current_report().filter(has_address).map_or(ServiceGrade::Down, ServiceGrade::of)
     }
 
-    /// The member's health, with the reason in words. [`Self::service`] grades it.
+    /// The member's health, with the reason in words. [`Self::grade`] grades it.
     pub fn health(&self) -> Option<&Health> {
         self.last_report().map(|report| &report.health)
     }
 
     /// The declared parts in the member's last report.
-    pub fn declared(&self) -> Option<&Declared> {
+    pub fn declared(&self) -> Option<&DeclaredService> {
         self.last_report().map(|report| &report.declared)
     }
 
@@ -148,33 +153,33 @@ impl<'a> MemberState<'a> {
     }
 
     /// Returns true if the member served clients when it last reported.
-    pub fn served_last(&self) -> bool {
+    pub fn served_at_last_report(&self) -> bool {
         self.last_report().is_some_and(|report| report.serves_some || report.answers_clients())
     }
 
     /// Returns true if the member's kernel refuses `vip`.
     pub fn refuses(&self, vip: Vip) -> bool {
-        self.last_report().is_some_and(|report| report.refused.contains(&vip))
+        self.last_report().is_some_and(|report| report.refused_vips.contains(&vip))
     }
 
     /// The resources that EC2 does not let the member change, each with EC2's reason.
-    pub fn denials(&self) -> impl Iterator<Item = (&Resource, &str)> {
-        let all = self.last_report().into_iter().flat_map(|report| &report.denied);
+    pub fn denials(&self) -> impl Iterator<Item = (&RouteResource, &str)> {
+        let all = self.last_report().into_iter().flat_map(|report| &report.denied_resources);
         all.map(|(resource, why)| (resource, why.as_str()))
     }
 
-    pub fn is_denied(&self, resource: &Resource) -> bool {
-        self.last_report().is_some_and(|report| report.denied.contains_key(resource))
+    pub fn is_denied(&self, resource: &RouteResource) -> bool {
+        self.last_report().is_some_and(|report| report.denied_resources.contains_key(resource))
     }
 
     /// When EC2 last said that the member may change `resource`.
-    pub fn allowed_at(&self, resource: &Resource) -> Option<Time> {
-        self.last_report()?.allowed.get(resource).copied()
+    pub fn allowed_at(&self, resource: &RouteResource) -> Option<Time> {
+        self.last_report()?.allowed_resources.get(resource).copied()
     }
 
     /// Why the member cannot reach EC2.
     pub fn ec2_problem(&self) -> Option<&str> {
-        self.last_report()?.cut_off.as_deref()
+        self.last_report()?.ec2_problem.as_deref()
     }
 
     pub fn lacks_ec2(&self) -> bool {
@@ -183,17 +188,17 @@ impl<'a> MemberState<'a> {
 
     pub fn has_reached_ec2_since(&self, time: Time) -> bool {
         !self.lacks_ec2()
-            && self.last_report().is_some_and(|report| report.reached > Some(time + REPORT_DEADLINE))
+            && self.last_report().is_some_and(|report| report.ec2_reached_at > Some(time + REPORT_DEADLINE))
     }
 
     /// The healthy members from which this one gets reports.
-    pub fn hears(&self) -> impl Iterator<Item = &Name> {
+    pub fn healthy_peers(&self) -> impl Iterator<Item = &Name> {
         self.last_report().into_iter().flat_map(|report| &report.healthy_peers)
     }
 
     /// Returns true if the other members cannot connect to a service port, so that the member counts as unhealthy.
     pub fn has_closed_port(&self) -> bool {
-        self.last_report().is_some_and(Peer::is_unreachable)
+        self.last_report().is_some_and(PeerReport::has_closed_port)
     }
 
     /// Why the member must not own the VIP, apart from a drain.
@@ -203,11 +208,11 @@ impl<'a> MemberState<'a> {
 
     /// The ledger does not record whether a drain was forced. So a drain counts as forced here: it was checked when it was
     /// ordered.
-    pub fn departure(&self) -> Option<Departure> {
+    pub fn departure(&self) -> Option<DepartureKind> {
         if self.is_drained || self.is_host_stopping() {
-            Some(Departure::Forced)
+            Some(DepartureKind::Forced)
         } else {
-            self.is_stopping().then_some(Departure::Planned)
+            self.is_stopping().then_some(DepartureKind::Planned)
         }
     }
 
@@ -215,20 +220,20 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.is_host_stopping)
     }
 
-    pub fn disk(&self) -> Option<DiskProblem> {
-        self.last_report()?.disk
+    pub fn disk_problem(&self) -> Option<DiskProblem> {
+        self.last_report()?.disk_problem
     }
 
     pub fn notice(&self) -> Option<HostNotice> {
         self.last_report()?.notice
     }
 
-    pub fn notice_urgency(&self) -> NoticeUrgency {
+    pub fn notice_urgency(&self) -> HostNoticeUrgency {
         self.notice().map_or_default(HostNotice::urgency)
     }
 
     pub fn is_quarantined(&self) -> bool {
-        self.last_report().is_some_and(|report| report.quarantined)
+        self.last_report().is_some_and(|report| report.is_quarantined)
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -241,7 +246,7 @@ impl<'a> MemberState<'a> {
 
     /// Returns true if the member's vipd is stopping, or has stopped or crashed, as opposed to having fallen silent.
     pub fn has_exited(&self) -> bool {
-        self.last_report().is_some_and(Peer::is_gone)
+        self.last_report().is_some_and(PeerReport::is_gone)
     }
 
     /// Returns true if a pause of the whole machine could explain the member's silence.
@@ -251,12 +256,12 @@ impl<'a> MemberState<'a> {
 }
 
 /// All members of the cluster, including learners and witnesses.
-pub struct Members<'a> {
+pub struct MemberStates<'a> {
     pub local: MemberState<'a>,
     pub others: Vec<MemberState<'a>>,
 }
 
-impl<'a> Members<'a> {
+impl<'a> MemberStates<'a> {
     pub fn iter(&self) -> impl Iterator<Item = &MemberState<'a>> {
         self.others.iter().chain([&self.local])
     }
@@ -276,12 +281,12 @@ impl<'a> Members<'a> {
     }
 
     /// Returns true if the cluster used to serve `part` (`decide/host/declared.rs`).
-    pub fn is_expected(&self, part: &Part) -> bool {
+    pub fn is_expected(&self, part: &ServicePart) -> bool {
         self.iter().filter_map(MemberState::declared).any(|declared| declared.expects(part))
     }
 
     /// Returns what `observer` knows about its connectivity to `name`.
-    pub fn contact(&self, observer: &Name, name: &Name) -> Contact {
+    pub fn contact(&self, observer: &Name, name: &Name) -> PeerContact {
         let contact = match self.get(observer) {
             Some(observer) if observer.is_me => self.get(name).map(|member| &member.contact),
             observer => observer.and_then(|observer| observer.current_report()?.contacts.get(name)),
@@ -290,8 +295,8 @@ impl<'a> Members<'a> {
     }
 
     /// Returns what each member knows about its connectivity to `name`. A member without a current report yields the
-    /// default `Contact`.
-    pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = Contact> {
+    /// default `PeerContact`.
+    pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = PeerContact> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
     }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::members::MemberState;
-use crate::decide::Role;
-use crate::decide::choice::Facts;
+use crate::decide::RaftRole;
+use crate::decide::choice::PlacementFacts;
 use crate::decide::timing::{LINK_PROBATION, REPORT_TIMEOUT};
 use vipd_model::{Incarnation, Name, Time};
 
@@ -20,7 +20,7 @@ pub(super) struct PoorLinks(BTreeMap<Incarnation, Time>);
 
 impl PoorLinks {
     /// `watched` is how long this leader has had its lease without a gap.
-    pub(super) fn next(&self, facts: &Facts<'_>, watched: Duration) -> Self {
+    pub(super) fn next(&self, facts: &PlacementFacts<'_>, watched: Duration) -> Self {
         let mut links = self.0.clone();
         links.retain(|_, late| facts.now.since(*late) < LINK_PROBATION);
         for member in &facts.members.others {
@@ -38,11 +38,11 @@ impl PoorLinks {
     /// Returns true if it is too early to declare `silent` lost.
     pub(super) fn delays_judgement(
         &self,
-        facts: &Facts<'_>,
+        facts: &PlacementFacts<'_>,
         silent: &MemberState<'_>,
         watched: Duration,
     ) -> bool {
-        if facts.raft.role != Role::Leader || !facts.was_heard_lately(silent, watched) {
+        if facts.raft.role != RaftRole::Leader || !facts.was_heard_lately(silent, watched) {
             return false;
         }
         let mut observers = facts.members.others.iter().filter(|other| {
@@ -52,23 +52,23 @@ impl PoorLinks {
     }
 
     /// Returns true if we would have received a response from `observer`, or if its probes of `silent` fail.
-    fn confirms_loss(&self, facts: &Facts<'_>, observer: &Name, silent: &Name) -> bool {
+    fn confirms_loss(&self, facts: &PlacementFacts<'_>, observer: &Name, silent: &Name) -> bool {
         let is_poor = facts.raft.incarnation_of(observer).is_some_and(|voter| self.0.contains_key(&voter));
         !is_poor || facts.members.contact(observer, silent).ports.are_all_closed()
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Returns true if a lossy link could explain the silence of `member`, because the silence is still short.
     fn was_heard_lately(&self, member: &MemberState<'_>, watched: Duration) -> bool {
-        let silence = match member.acknowledged {
+        let silence = match member.acknowledged_at {
             Some(sent) => self.now.since(sent),
             // The election has shown that no majority hears the former owner.
             None if self.has_failed_as_owner(member.name()) => return false,
             None => watched,
         };
         // A member may keep acknowledging while it sends no reports, so the age of its report limits the wait too.
-        let report_age = member.last_report().map(|report| self.now.since(report.heard));
+        let report_age = member.last_report().map(|report| self.now.since(report.received_at));
         silence < REPORT_TIMEOUT && report_age.is_some_and(|age| age < REPORT_TIMEOUT * 2)
     }
 }

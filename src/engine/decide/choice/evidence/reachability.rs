@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use super::members::MemberState;
-use crate::decide::ProbeView;
-use crate::decide::choice::Facts;
+use crate::decide::PortProbeView;
+use crate::decide::choice::PlacementFacts;
 use crate::decide::timing::UNREACHABLE_LIMIT;
-use vipd_model::{OnUnreachable, PortSet, Time};
+use vipd_model::{PortSet, Time, UnreachablePortPolicy};
 
 /// The finding on a service port that the other members cannot reach. The variants are ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr, strum::EnumString)]
@@ -44,23 +44,23 @@ impl PortFinding {
 
 /// A local port that some observer misses and none reaches.
 #[derive(Clone, Copy, Debug)]
-struct Suspicion {
+struct PortSuspicion {
     since: Time,
     /// Since when two observers have missed the port while it was reached on another member.
-    confirmed: Option<Time>,
+    confirmed_since: Option<Time>,
     /// Whether the port is known to have answered, here or on another member.
     has_answered: bool,
     finding: Option<PortFinding>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Reachability {
-    suspected: BTreeMap<u16, Suspicion>,
+pub(crate) struct LocalPortReachability {
+    suspected: BTreeMap<u16, PortSuspicion>,
     /// True if at least one other member can connect to one of our service ports.
     has_open_port: bool,
 }
 
-impl Reachability {
+impl LocalPortReachability {
     pub(crate) fn is_suspecting(&self) -> bool {
         !self.suspected.is_empty()
     }
@@ -72,7 +72,7 @@ impl Reachability {
 
     /// A port that the others have just begun to miss, or have not reached since HAProxy or vipd started.
     pub(crate) fn unjudged_port(&self) -> Option<u16> {
-        let is_unjudged = |suspicion: &Suspicion| suspicion.has_answered && suspicion.finding.is_none();
+        let is_unjudged = |suspicion: &PortSuspicion| suspicion.has_answered && suspicion.finding.is_none();
         self.suspected.iter().find(|(_, suspicion)| is_unjudged(suspicion)).map(|(port, _)| *port)
     }
 
@@ -105,10 +105,12 @@ impl Reachability {
     }
 
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
-    pub(crate) fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
+    pub(crate) fn next(&self, facts: &PlacementFacts<'_>, view: &PortProbeView, is_busy: bool) -> Self {
         let has_open_port = facts.members.answers_probes(facts.me());
         // Ignore the probes if the health check fails, because the member is unhealthy already.
-        if facts.local.health.is_unhealthy() || facts.settings.tunable.on_unreachable == OnUnreachable::Off {
+        if facts.local.health.is_unhealthy()
+            || facts.settings.reloadable.on_unreachable == UnreachablePortPolicy::Off
+        {
             return Self { has_open_port, ..Self::default() };
         }
         let ports = view.own_ports.iter().map(|address| address.port());
@@ -129,14 +131,15 @@ impl Reachability {
         Self { suspected: ports.filter_map(judge).collect(), has_open_port }
     }
 
-    fn next_suspicion(&self, facts: &Facts<'_>, port: u16) -> Option<Suspicion> {
+    fn next_suspicion(&self, facts: &PlacementFacts<'_>, port: u16) -> Option<PortSuspicion> {
         let views = || facts.members.contacts_with(facts.me()).map(|contact| contact.ports);
         let observers = views().filter(|ports| ports.misses(port)).count();
         let before = self.suspected.get(&port).copied();
         if views().any(|ports| ports.open.contains(port)) || (observers == 0 && before.is_none()) {
             return None;
         }
-        let new = Suspicion { since: facts.now, confirmed: None, has_answered: false, finding: None };
+        let new =
+            PortSuspicion { since: facts.now, confirmed_since: None, has_answered: false, finding: None };
         let suspicion = before.unwrap_or(new);
         let is_confirmed = if suspicion.finding == Some(PortFinding::Unreachable) {
             // The finding outlasts the loss of an observer, as long as some other member has the port open.
@@ -144,8 +147,8 @@ impl Reachability {
         } else {
             observers >= 2 && facts.do_others_reach(port)
         };
-        Some(Suspicion {
-            confirmed: is_confirmed.then(|| suspicion.confirmed.unwrap_or(facts.now)),
+        Some(PortSuspicion {
+            confirmed_since: is_confirmed.then(|| suspicion.confirmed_since.unwrap_or(facts.now)),
             has_answered: suspicion.has_answered
                 || views().any(|ports| ports.closed.contains(port))
                 || facts.do_others_reach(port),
@@ -155,17 +158,17 @@ impl Reachability {
 
     fn judge(
         &self,
-        facts: &Facts<'_>,
-        suspicion: Suspicion,
+        facts: &PlacementFacts<'_>,
+        suspicion: PortSuspicion,
         has_handshakes: bool,
         is_busy: bool,
     ) -> PortFinding {
-        let has_lasted = |time| suspicion.confirmed.is_some_and(|since| facts.now.since(since) >= time);
+        let has_lasted = |time| suspicion.confirmed_since.is_some_and(|since| facts.now.since(since) >= time);
         if has_handshakes {
             PortFinding::Vetoed
         } else if !has_lasted(UNREACHABLE_LIMIT) || is_busy {
             PortFinding::Unconfirmed
-        } else if facts.settings.tunable.on_unreachable != OnUnreachable::Move {
+        } else if facts.settings.reloadable.on_unreachable != UnreachablePortPolicy::Move {
             PortFinding::Reported
         } else if self.has_failed() || has_lasted(facts.closed_port_wait()) {
             PortFinding::Unreachable
@@ -175,7 +178,7 @@ impl Reachability {
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Whether another member reaches `port` on any host. Our own probes do not count: if only they succeed, the
     /// observers may be the ones that cannot connect.
     fn do_others_reach(&self, port: u16) -> bool {

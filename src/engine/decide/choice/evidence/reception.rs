@@ -1,16 +1,16 @@
 //! Says how a member receives the clients whose packets reach it. The verdict of `status` builds on that.
 //!
-//! A reception refines [`MemberState::serves`], by which the owner decides. The owner has to act on a doubt, so it assumes
+//! A reception refines [`MemberState::grade_for`], by which the owner decides. The owner has to act on a doubt, so it assumes
 //! that a silent or ineligible member serves nobody. A reception claims only what is known, and names the doubt otherwise.
 
-use super::members::{Access, MemberState, Members};
+use super::members::{MemberState, MemberStates, RouteTableAccess};
 use super::reachability::PortFinding;
-use super::service::Service;
+use super::service::ServiceGrade;
 use vipd_model::{Name, Vip};
 
 /// Whether a member serves the clients whose packets reach it and, if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reception {
+pub enum ClientReception {
     Served,
     Unhealthy,
     NoAddress,
@@ -29,16 +29,16 @@ pub enum Reception {
     Unknown,
 }
 
-impl Reception {
+impl ClientReception {
     /// Returns true if the clients are definitely not being served.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Unhealthy | Self::NoAddress | Self::PortClosed)
     }
 }
 
-impl Members<'_> {
+impl MemberStates<'_> {
     /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
-    pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Reception {
+    pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> ClientReception {
         let is_reached = vip.is_none() && self.answers_for_elastic_ips(member);
         let current = if self.has_vanished(member) { None } else { member.current_report() };
         let Some(report) = current else {
@@ -49,35 +49,35 @@ impl Members<'_> {
                 !has_trouble && last.declared.lost().next().is_none()
             });
             return if (member.is_awaited || (is_reached && is_stopped)) && had_everything {
-                Reception::Served
+                ClientReception::Served
             } else {
-                Reception::Silent
+                ClientReception::Silent
             };
         };
         if report.port_finding.is_some_and(|finding| finding < PortFinding::Unconfirmed) {
-            return Reception::PortClosed;
+            return ClientReception::PortClosed;
         }
         if report.has_socket_moved && (vip.is_none() || report.has_addresses) {
-            return Reception::NoSocket;
+            return ClientReception::NoSocket;
         }
-        let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
+        let is_refused = vip.is_some_and(|vip| report.refused_vips.contains(&vip));
         if report.health.is_unhealthy() && (is_refused || !report.serves_some) {
-            return Reception::Unhealthy;
+            return ClientReception::Unhealthy;
         }
-        match member.serves(vip) {
-            Service::Down if vip.is_some() && !report.has_addresses => Reception::NoAddress,
-            Service::Down if !is_reached => Reception::Ineligible,
-            _ if report.port_finding == Some(PortFinding::Unconfirmed) => Reception::PortInDoubt,
-            Service::Healthy | Service::Partial | Service::Down => Reception::Served,
-            Service::Absent => Reception::NoSocket,
-            Service::Unknown => Reception::Unknown,
+        match member.grade_for(vip) {
+            ServiceGrade::Down if vip.is_some() && !report.has_addresses => ClientReception::NoAddress,
+            ServiceGrade::Down if !is_reached => ClientReception::Ineligible,
+            _ if report.port_finding == Some(PortFinding::Unconfirmed) => ClientReception::PortInDoubt,
+            ServiceGrade::Healthy | ServiceGrade::Partial | ServiceGrade::Down => ClientReception::Served,
+            ServiceGrade::Absent => ClientReception::NoSocket,
+            ServiceGrade::Unknown => ClientReception::Unknown,
         }
     }
 
     /// Returns true if the probes reach an HAProxy that was healthy at the last report. An Elastic IP arrives at one of the
     /// host's own addresses, as the probes do. So it needs neither a running vipd, nor the source/dest check turned off.
     fn answers_for_elastic_ips(&self, member: &MemberState<'_>) -> bool {
-        let was_healthy = member.health().map(Service::of_health) == Some(Service::Healthy);
+        let was_healthy = member.health().map(ServiceGrade::of_health) == Some(ServiceGrade::Healthy);
         was_healthy && member.knows_private_ips && self.answers_probes(member.name())
     }
 
@@ -96,18 +96,21 @@ impl Members<'_> {
     /// Returns true if `member` would serve every client once it had the VIP. Ignores a drain.
     pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_voting = member.is_voter && member.is_present();
-        let is_healthy =
-            member.service() == Service::Healthy && self.reception(member, None) == Reception::Served;
+        let is_healthy = member.grade() == ServiceGrade::Healthy
+            && self.reception(member, None) == ClientReception::Served;
         let has_proxies = member.last_report().is_some_and(|report| !report.are_all_proxies_down);
-        is_voting && !member.agreed.witness && is_healthy && has_proxies
+        is_voting && !member.membership.witness && is_healthy && has_proxies
     }
 
     /// Returns a drained member that can change the routes, if neither the local member nor any undrained one can. A
     /// drained member never gets a claim, so an operator has to undrain it first.
-    pub fn drained_caller(&self) -> Option<&Name> {
+    pub fn drained_ec2_caller(&self) -> Option<&Name> {
         let can_call = |member: &&MemberState<'_>| {
             let is_eligible = member.last_report().is_some_and(|report| report.ineligible.is_none());
-            member.is_voter && member.is_present() && is_eligible && member.access == Access::AllTables
+            member.is_voter
+                && member.is_present()
+                && is_eligible
+                && member.access == RouteTableAccess::AllTables
         };
         let callers = || self.iter().filter(can_call);
         if callers().any(|member| member.is_me || !member.is_drained) {

@@ -18,67 +18,67 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::drawbacks::{Drawback, Drawbacks};
-use super::grace::{Grace, Signs};
-use super::members::{Departure, MemberState};
+use super::drawbacks::{MemberDrawbacks, TargetDrawback};
+use super::grace::{LifeSigns, SilenceGrace};
+use super::members::{DepartureKind, MemberState};
 use super::poor_links::PoorLinks;
-use super::service::Service;
-use crate::decide::Ports;
-use crate::decide::Role;
-use crate::decide::choice::Facts;
+use super::service::ServiceGrade;
+use crate::decide::ProbedPorts;
+use crate::decide::RaftRole;
+use crate::decide::choice::PlacementFacts;
 use crate::decide::peers::presence::sync_allowance;
 use crate::decide::timing::{
     OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, STALL_MEMORY, UNATTENDED_LIMIT,
 };
-use crate::ledger::{Cause, Kind};
+use crate::ledger::{MoveKind, SwitchoverCause};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Health, Name, Routing, Time};
+use vipd_model::{Health, Name, RoutingMode, Time};
 
 /// What a member is good for in the assignment. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Standing {
-    /// It may get resources. Its grade is never [`Service::Down`].
-    Takes(Service),
+pub(crate) enum MemberStanding {
+    /// It may get resources. Its grade is never [`ServiceGrade::Down`].
+    Assignable(ServiceGrade),
     /// It is not yet known whether the member serves. Meanwhile it keeps its resources, but gets no new ones.
     InDoubt,
     /// The member serves, but is drained or stopping.
     Leaving,
-    Out,
+    NotServing,
 }
 
-impl Standing {
-    pub(crate) const SERVING: Self = Self::Takes(Service::Healthy);
+impl MemberStanding {
+    pub(crate) const SERVING: Self = Self::Assignable(ServiceGrade::Healthy);
 
     /// Whether the member may get resources.
-    pub(crate) fn takes(self) -> bool {
-        matches!(self, Self::Takes(_))
+    pub(crate) fn is_assignable(self) -> bool {
+        matches!(self, Self::Assignable(_))
     }
 
-    fn lowered_by(self, drawback: Drawback) -> Self {
+    fn lowered_by(self, drawback: TargetDrawback) -> Self {
         match self {
-            Self::Takes(service) => Self::Takes(drawback.lowers(service)),
-            Self::InDoubt | Self::Leaving | Self::Out => self,
+            Self::Assignable(service) => Self::Assignable(drawback.effective_grade(service)),
+            Self::InDoubt | Self::Leaving | Self::NotServing => self,
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Presence {
+enum MemberPresence {
     Present,
     InDoubt,
     /// We cannot reach the member's vipd, but another member still can. The flag is true if the member is serving
     /// clients.
-    Heard(bool),
+    HeardByOthers(bool),
     Lost,
 }
 
 /// What is known of one voter.
 #[derive(Clone, Debug)]
 pub(crate) struct StandingRecord {
-    pub standing: Standing,
-    /// What its clients get, as far as is known. That is nothing if the standing is [`Standing::Out`].
-    pub service: Service,
-    pub drawbacks: Drawbacks,
+    pub standing: MemberStanding,
+    /// What its clients get, as far as is known. That is nothing if the standing is [`MemberStanding::NotServing`].
+    pub grade: ServiceGrade,
+    pub drawbacks: MemberDrawbacks,
     /// When the standing last changed. Also reset when a lost member comes back.
     pub since: Time,
     /// True if the member's vipd has been silent for so long that we ask the other members whether they can reach it.
@@ -88,16 +88,16 @@ pub(crate) struct StandingRecord {
     pub may_share_failure: bool,
     /// Set while the member fails a health check for a reason that may be external to its host. The flag is true if
     /// some other member passes its checks. The time is when the flag last changed.
-    failing: Option<(bool, Time)>,
+    external_failure: Option<(bool, Time)>,
     /// When the member was declared lost because its vipd was silent.
     pub lost_since: Option<Time>,
     /// When the member came back from its last two losses, the earlier one first.
-    back_at: [Option<Time>; 2],
-    pub grace: Grace,
+    recovered_at: [Option<Time>; 2],
+    pub grace: SilenceGrace,
     /// When its vipd and its HAProxy were last silent together.
     stalled_at: Option<Time>,
     /// Set if the member is drained or stopping, whatever its health.
-    pub departure: Option<Departure>,
+    pub departure: Option<DepartureKind>,
     /// The start of the member's current period of uninterrupted service. A drain does not reset it.
     serving_since: Option<Time>,
     /// Whether the member has ever stopped serving because of a fault.
@@ -106,16 +106,16 @@ pub(crate) struct StandingRecord {
 
 impl StandingRecord {
     const NEW: Self = Self {
-        standing: Standing::InDoubt,
-        service: Service::Unknown,
-        drawbacks: Drawbacks::NONE,
+        standing: MemberStanding::InDoubt,
+        grade: ServiceGrade::Unknown,
+        drawbacks: MemberDrawbacks::NONE,
         since: Time::from_millis(0),
         is_missed: false,
         may_share_failure: false,
-        failing: None,
+        external_failure: None,
         lost_since: None,
-        back_at: [None; 2],
-        grace: Grace::UNUSED,
+        recovered_at: [None; 2],
+        grace: SilenceGrace::UNUSED,
         stalled_at: None,
         departure: None,
         serving_since: None,
@@ -130,7 +130,7 @@ impl StandingRecord {
 
     /// Returns true if the member has been lost twice lately, and has come back each time.
     pub(crate) fn keeps_falling_silent(&self, now: Time) -> bool {
-        self.back_at[0].is_some_and(|at| now.since(at) < STALL_MEMORY)
+        self.recovered_at[0].is_some_and(|at| now.since(at) < STALL_MEMORY)
     }
 
     pub(crate) fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
@@ -141,20 +141,20 @@ impl StandingRecord {
 /// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
 /// Elastic IPs, or during a failure of the local health check.
 #[derive(Debug, Default)]
-pub(crate) struct Standings {
+pub(crate) struct MemberStandings {
     records: BTreeMap<Name, StandingRecord>,
     /// The start and end of this leader's current uninterrupted lease.
     lease: Option<(Time, Time)>,
     poor_links: PoorLinks,
 }
 
-impl Standings {
+impl MemberStandings {
     pub(crate) fn get(&self, name: &Name) -> Option<&StandingRecord> {
         self.records.get(name)
     }
 
-    pub(crate) fn of(&self, name: &Name) -> Standing {
-        self.get(name).map_or(Standing::Out, |record| record.standing)
+    pub(crate) fn of(&self, name: &Name) -> MemberStanding {
+        self.get(name).map_or(MemberStanding::NotServing, |record| record.standing)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Name, &StandingRecord)> {
@@ -162,17 +162,19 @@ impl Standings {
     }
 
     /// The standing of `target` for the clients of `source`, and how the two members differ.
-    pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Drawback) {
-        let Some(record) = self.get(target) else { return (Standing::Out, Drawback::None) };
-        let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks.clone());
+    pub(crate) fn for_clients_of(&self, source: &Name, target: &Name) -> (MemberStanding, TargetDrawback) {
+        let Some(record) = self.get(target) else {
+            return (MemberStanding::NotServing, TargetDrawback::None);
+        };
+        let source = self.get(source).map_or(MemberDrawbacks::NONE, |source| source.drawbacks.clone());
         let drawback = record.drawbacks.compared_with(&source);
         (record.standing.lowered_by(drawback), drawback)
     }
 
     pub(crate) fn has_failed(&self, name: &Name) -> bool {
         self.get(name).is_some_and(|record| {
-            let is_certain = record.departure.is_none() && record.standing != Standing::InDoubt;
-            is_certain && record.service >= Service::Partial
+            let is_certain = record.departure.is_none() && record.standing != MemberStanding::InDoubt;
+            is_certain && record.grade >= ServiceGrade::Partial
         })
     }
 
@@ -184,13 +186,13 @@ impl Standings {
     }
 
     /// Computes the updated standings. `deadline` is the end of this member's lease.
-    pub(crate) fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
+    pub(crate) fn next(&self, facts: &PlacementFacts<'_>, deadline: Option<Time>) -> Self {
         let now = facts.now;
         let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
         let lease = deadline.filter(|deadline| now < *deadline).map(|deadline| (since, deadline));
         let watched = lease.map_or(Duration::ZERO, |(since, _)| now.since(since));
         let poor_links = self.poor_links.next(facts, watched);
-        let voters = facts.members.iter().filter(|member| member.is_voter && !member.agreed.witness);
+        let voters = facts.members.iter().filter(|member| member.is_voter && !member.membership.witness);
         let next = |member: &MemberState<'_>| {
             let record = self.get(member.name()).cloned().unwrap_or(StandingRecord::NEW);
             (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
@@ -199,37 +201,37 @@ impl Standings {
     }
 
     /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
-    pub(crate) fn why_not_serving(&self, facts: &Facts<'_>, name: &Name) -> Option<String> {
+    pub(crate) fn why_not_serving(&self, facts: &PlacementFacts<'_>, name: &Name) -> Option<String> {
         let Some((record, member)) = self.get(name).zip(facts.members.get(name)) else {
-            return Some(Cause::Membership.words(name, ""));
+            return Some(SwitchoverCause::Membership.sentence(name, ""));
         };
         match member.last_report().map(|report| (&report.ineligible, &report.health)) {
-            _ if member.is_drained => Some(Cause::Drain.words(name, "")),
-            _ if member.is_stopping() => Some(Cause::Stop.words(name, "")),
+            _ if member.is_drained => Some(SwitchoverCause::Drain.sentence(name, "")),
+            _ if member.is_stopping() => Some(SwitchoverCause::Stop.sentence(name, "")),
             _ if record.lost_since.is_some() => Some(format!("{name} does not answer")),
             _ if record.is_missed
-                && record.standing == Standing::Out
-                && member.service() != Service::Down =>
+                && record.standing == MemberStanding::NotServing
+                && member.grade() != ServiceGrade::Down =>
             {
                 Some(format!("another member has heard that {name} does not serve"))
             }
-            _ if matches!(record.standing, Standing::SERVING | Standing::InDoubt) => {
+            _ if matches!(record.standing, MemberStanding::SERVING | MemberStanding::InDoubt) => {
                 let notice = member.notice().filter(|notice| notice.urgency().is_leaving())?;
-                Some(Cause::Notice.words(name, &notice.to_string()))
+                Some(SwitchoverCause::Notice.sentence(name, &notice.to_string()))
             }
-            Some((Some(why), _)) => Some(Cause::Ineligible.words(name, why)),
+            Some((Some(why), _)) => Some(SwitchoverCause::Ineligible.sentence(name, why)),
             Some((None, Health::Unhealthy(why) | Health::Absent(why) | Health::Unknown(why))) => {
-                Some(Cause::Health.words(name, why))
+                Some(SwitchoverCause::Health.sentence(name, why))
             }
             Some((None, Health::Healthy | Health::NotChecked)) | None => None,
         }
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Returns how much longer `name` must stay healthy before it gets its resources back. Returns `None` if it is not
     /// serving.
-    pub(crate) fn wait_left(&self, name: &Name, record: &StandingRecord) -> Option<Duration> {
+    pub(crate) fn return_wait_left(&self, name: &Name, record: &StandingRecord) -> Option<Duration> {
         Some(self.return_wait(name).saturating_sub(self.now.since(record.serving_since?)))
     }
 
@@ -241,48 +243,55 @@ impl Facts<'_> {
         watched: Duration,
         poor_links: &PoorLinks,
     ) -> StandingRecord {
-        self.judge_failure(&mut record, member);
+        self.track_external_failure(&mut record, member);
         record.drawbacks = self.members.drawbacks(member);
         record.is_missed = self.is_missed(member, watched);
         let presence = match self.presence(&record, member, watched) {
-            Presence::Lost => match self.heard_by_others(member) {
-                Some(serves) => Presence::Heard(serves),
+            MemberPresence::Lost => match self.serves_according_to_others(member) {
+                Some(serves) => MemberPresence::HeardByOthers(serves),
                 // A link that turns poor later does not revoke the judgement.
-                None if record.lost_since.is_some() => Presence::Lost,
-                None if poor_links.delays_judgement(self, member, watched) => Presence::InDoubt,
-                None => Presence::Lost,
+                None if record.lost_since.is_some() => MemberPresence::Lost,
+                None if poor_links.delays_judgement(self, member, watched) => MemberPresence::InDoubt,
+                None => MemberPresence::Lost,
             },
             presence => presence,
         };
-        let is_back = record.lost_since.is_some() && presence != Presence::Lost;
+        let is_back = record.lost_since.is_some() && presence != MemberPresence::Lost;
         if is_back {
-            record.back_at = [record.back_at[1], Some(self.now)];
+            record.recovered_at = [record.recovered_at[1], Some(self.now)];
         }
-        record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
+        record.lost_since = (presence == MemberPresence::Lost).then(|| record.lost_since.unwrap_or(self.now));
         if record.lost_since.is_some() && self.members.has_silent_haproxy(member.name()) {
             record.stalled_at = Some(self.now);
         }
-        record.grace.follow(self.now, self.signs_of(&record, member, watched));
+        record.grace.update(self.now, self.life_signs_of(&record, member, watched));
         let standing = match presence {
-            Presence::Present => self.reported_standing(&record, member),
-            Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
-            Presence::Lost if self.is_best_listener(&record, member) => Standing::InDoubt,
-            Presence::Lost | Presence::Heard(false) => Standing::Out,
+            MemberPresence::Present => self.reported_standing(&record, member),
+            MemberPresence::InDoubt | MemberPresence::HeardByOthers(true) => MemberStanding::InDoubt,
+            MemberPresence::Lost if self.should_keep_clients_without_vipd(&record, member) => {
+                MemberStanding::InDoubt
+            }
+            MemberPresence::Lost | MemberPresence::HeardByOthers(false) => MemberStanding::NotServing,
         };
         match standing {
             _ if member.is_stopping() => record.serving_since = None,
-            Standing::SERVING => record.serving_since = record.serving_since.or(Some(self.now)),
-            Standing::InDoubt | Standing::Leaving => {}
-            Standing::Takes(Service::Unknown) => record.serving_since = None,
-            Standing::Takes(_) | Standing::Out => record.has_failed |= record.serving_since.take().is_some(),
+            MemberStanding::SERVING => record.serving_since = record.serving_since.or(Some(self.now)),
+            MemberStanding::InDoubt | MemberStanding::Leaving => {}
+            MemberStanding::Assignable(ServiceGrade::Unknown) => record.serving_since = None,
+            MemberStanding::Assignable(_) | MemberStanding::NotServing => {
+                record.has_failed |= record.serving_since.take().is_some()
+            }
         }
         record.departure = member.departure();
         let standing = match standing {
             _ if record.departure.is_none() => standing,
-            Standing::Takes(Service::Absent) | Standing::Out => Standing::Out,
-            _ => Standing::Leaving,
+            MemberStanding::Assignable(ServiceGrade::Absent) | MemberStanding::NotServing => {
+                MemberStanding::NotServing
+            }
+            _ => MemberStanding::Leaving,
         };
-        record.service = if standing == Standing::Out { Service::Down } else { member.service() };
+        record.grade =
+            if standing == MemberStanding::NotServing { ServiceGrade::Down } else { member.grade() };
         if standing != record.standing || is_back {
             (record.standing, record.since) = (standing, self.now);
         }
@@ -291,7 +300,12 @@ impl Facts<'_> {
 
     /// A follower would notice a silence only after seconds, so it goes by the leader's report. The follower may be the
     /// owner during the next silence. A member that is cut off misses everybody, so a leader trusts itself only with a lease.
-    fn signs_of(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Signs {
+    fn life_signs_of(
+        &self,
+        record: &StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+    ) -> LifeSigns {
         let (members, name) = (&self.members, member.name());
         let other_leader = self.raft.leader_name().filter(|leader| *leader != self.me());
         let is_missed_by_leader = other_leader.is_some_and(|leader| members.contact(leader, name).is_missed)
@@ -299,20 +313,20 @@ impl Facts<'_> {
         let is_lost = record.lost_since.is_some();
         let is_confirmed = is_missed_by_leader || (is_lost && !watched.is_zero());
         if member.is_me || !(is_lost || is_missed_by_leader) {
-            Signs::VipdIsHeard
+            LifeSigns::VipdIsHeard
         } else if !is_confirmed || !member.may_be_paused() || members.seems_to_answer(name) {
-            Signs::HostMayRun
-        } else if members.contacts_with(name).all(|contact| contact.ports == Ports::default()) {
-            Signs::Unprobed
+            LifeSigns::HostMayRun
+        } else if members.contacts_with(name).all(|contact| contact.ports == ProbedPorts::default()) {
+            LifeSigns::Unprobed
         } else {
-            Signs::None
+            LifeSigns::None
         }
     }
 
     /// Returns true if the clients of `silent` are best off where they are: its vipd does not respond but its HAProxy
     /// still does, and no other member could take over. If its vipd has exited, a member with a drawback counts only after
     /// the time that a restart may take.
-    fn is_best_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
+    fn should_keep_clients_without_vipd(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
         let absence = record.lost_since.map_or_default(|since| self.now.since(since));
         let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT && self.do_vips_outlast_vipd();
         let could_take_over = |other: &MemberState<'_>| {
@@ -341,9 +355,9 @@ impl Facts<'_> {
 
     /// Returns true if `member` would probably serve some clients.
     pub(crate) fn could_serve(&self, member: &MemberState<'_>) -> bool {
-        match member.service() {
+        match member.grade() {
             // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
-            Service::Absent => self.members.answers_probes(member.name()),
+            ServiceGrade::Absent => self.members.answers_probes(member.name()),
             service => service.is_up() && !self.members.drawbacks(member).accepts_nobody,
         }
     }
@@ -364,34 +378,34 @@ impl Facts<'_> {
     }
 
     /// Tracks how long a health check has been failing, if the cause may be external to the host.
-    fn judge_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
+    fn track_external_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
         let Some(report) = member.last_report() else { return };
         let may_be_external = report.health.is_unhealthy() && !report.failure_spread.is_zero();
-        record.failing = may_be_external.then(|| {
+        record.external_failure = may_be_external.then(|| {
             let passes = |other: &MemberState<'_>| {
                 let may_serve =
-                    other.current_report().is_some() && !other.is_drained && !other.agreed.witness;
-                may_serve && other.name() != member.name() && other.service().is_up()
+                    other.current_report().is_some() && !other.is_drained && !other.membership.witness;
+                may_serve && other.name() != member.name() && other.grade().is_up()
             };
             let another_passes = self.members.iter().any(passes);
             let is_unchanged = |(passed, _): &(bool, Time)| *passed == another_passes;
-            record.failing.filter(is_unchanged).unwrap_or((another_passes, self.now))
+            record.external_failure.filter(is_unchanged).unwrap_or((another_passes, self.now))
         });
         record.may_share_failure =
-            record.failing.is_some_and(|(_, since)| self.now.since(since) < report.failure_spread);
+            record.external_failure.is_some_and(|(_, since)| self.now.since(since) < report.failure_spread);
     }
 
-    fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> Standing {
-        let Some(report) = member.last_report() else { return Standing::InDoubt };
+    fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> MemberStanding {
+        let Some(report) = member.last_report() else { return MemberStanding::InDoubt };
         let needs_addresses =
-            self.ledger.assignment.is_zonal || self.settings.tunable.routing == Routing::Zonal;
-        match member.service() {
-            _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
-            Service::Down => Standing::Out,
+            self.ledger.assignment.is_zonal || self.settings.reloadable.routing == RoutingMode::Zonal;
+        match member.grade() {
+            _ if record.may_share_failure && report.ineligible.is_none() => MemberStanding::InDoubt,
+            ServiceGrade::Down => MemberStanding::NotServing,
             // This state is short-lived: the member either adds the missing address at once, or reports that it is
             // unhealthy.
-            _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
-            service => Standing::Takes(service),
+            _ if needs_addresses && !report.has_addresses => MemberStanding::InDoubt,
+            service => MemberStanding::Assignable(service),
         }
     }
 
@@ -399,41 +413,46 @@ impl Facts<'_> {
     /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
     /// `timeout` has elapsed, or when the report of an assignee is about to expire.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
-        let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
+        let is_replaced = member.acknowledged_at.is_none() && self.has_failed_as_owner(member.name());
         let Some(report) = member.current_report() else { return !member.is_me };
-        let is_expiring = self.now.since(report.heard) >= REPORT_EXPIRING
+        let is_expiring = self.now.since(report.received_at) >= REPORT_EXPIRING
             && self.ledger.assignment.has_member(member.name());
         let is_suspect = is_replaced || is_expiring || self.is_late(member, watched);
-        !member.is_me && self.raft.role == Role::Leader && is_suspect
+        !member.is_me && self.raft.role == RaftRole::Leader && is_suspect
     }
 
     /// Returns true if `member` has not acknowledged an append for half of `timeout`.
     pub(super) fn is_late(&self, member: &MemberState<'_>, watched: Duration) -> bool {
-        let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
-        silence >= self.timeout(member) / 2
+        let silence = member.acknowledged_at.map_or(watched, |sent| self.now.since(sent).min(watched));
+        silence >= self.acknowledgement_timeout(member) / 2
     }
 
     /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns
     /// `Some(false)`. Returns `None` if nobody has heard from `member` since it was reported missing.
-    fn heard_by_others(&self, member: &MemberState<'_>) -> Option<bool> {
+    fn serves_according_to_others(&self, member: &MemberState<'_>) -> Option<bool> {
         self.members.contacts_with(member.name()).filter_map(|contact| contact.serves).min()
     }
 
     /// Returns how long `member` may go without acknowledging an append: 250 ms with the default timings (rule 6). The
     /// timeout is longer than a lease, so that a stalled leader never declares a healthy follower lost. If the leader
     /// stalls for that long, its lease expires, and the measurement of the follower's silence starts over.
-    fn timeout(&self, member: &MemberState<'_>) -> Duration {
-        self.settings.election_max * 5 / 4 + sync_allowance(member.disk())
+    fn acknowledgement_timeout(&self, member: &MemberState<'_>) -> Duration {
+        self.settings.election_max * 5 / 4 + sync_allowance(member.disk_problem())
     }
 
-    fn presence(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Presence {
+    fn presence(
+        &self,
+        record: &StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+    ) -> MemberPresence {
         match member.last_report() {
-            _ if member.is_me => Presence::Present,
-            _ if member.is_awaited && !mutant::on(Mutant::AwaitAssignee) => Presence::InDoubt,
-            _ if self.raft.role == Role::Leader => self.presence_of_follower(record, member, watched),
-            Some(report) if report.reachable => Presence::Present,
-            Some(_) => Presence::Lost,
-            None => Presence::InDoubt,
+            _ if member.is_me => MemberPresence::Present,
+            _ if member.is_awaited && !mutant::on(Mutant::AwaitAssignee) => MemberPresence::InDoubt,
+            _ if self.raft.role == RaftRole::Leader => self.presence_of_follower(record, member, watched),
+            Some(report) if report.is_reachable => MemberPresence::Present,
+            Some(_) => MemberPresence::Lost,
+            None => MemberPresence::InDoubt,
         }
     }
 
@@ -444,33 +463,33 @@ impl Facts<'_> {
         record: &StandingRecord,
         member: &MemberState<'_>,
         watched: Duration,
-    ) -> Presence {
-        let timeout = self.timeout(member);
-        let is_heard = member.acknowledged.is_some_and(|sent| self.now.since(sent) < timeout);
+    ) -> MemberPresence {
+        let timeout = self.acknowledgement_timeout(member);
+        let is_heard = member.acknowledged_at.is_some_and(|sent| self.now.since(sent) < timeout);
         let reports = member.current_report().is_some();
         // Until the member acknowledges its first append, a new leader can judge it only by its reports.
-        let is_unasked = member.acknowledged.is_none();
+        let is_unasked = member.acknowledged_at.is_none();
         let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
         // Allow extra time for the member's first report, because the whole cluster may have just started.
         let may_start = watched < OWNER_WAIT && !self.members.has_vanished(member);
         let is_starting = member.report.is_none() && (is_heard || may_start);
         let is_overdue = watched >= timeout && !is_starting;
         if is_heard && reports {
-            Presence::Present
+            MemberPresence::Present
         } else if record.lost_since.is_some()
             || (is_replaced_owner && watched >= REPLACED_OWNER_WAIT)
             || is_overdue
         {
-            Presence::Lost
+            MemberPresence::Lost
         } else if is_unasked && reports && !is_replaced_owner {
-            Presence::Present
+            MemberPresence::Present
         } else {
-            Presence::InDoubt
+            MemberPresence::InDoubt
         }
     }
 
     pub(super) fn has_failed_as_owner(&self, name: &Name) -> bool {
         let claim = self.ledger.claim.as_ref().filter(|claim| claim.term == self.raft.term);
-        claim.is_some_and(|claim| claim.kind == Kind::Failover && claim.previous.as_ref() == Some(name))
+        claim.is_some_and(|claim| claim.kind == MoveKind::Failover && claim.previous.as_ref() == Some(name))
     }
 }

@@ -10,18 +10,20 @@ use std::time::Duration;
 use super::members::MemberState;
 use crate::decide::RaftView;
 use crate::decide::backoff::Backoff;
-use crate::decide::choice::Facts;
-use crate::decide::timing::{COSTLY_TURN_WAIT, LONGEST_WAIT, PROBATION, SHORTEST_WAIT, TURN_WAIT};
-use crate::ledger::{Cause, Ledger, Move};
+use crate::decide::choice::PlacementFacts;
+use crate::decide::timing::{
+    COSTLY_TURN_WAIT, RETURN_WAIT_MIN, STRIKE_PROBATION, STRIKE_WAIT_MAX, TURN_WAIT,
+};
+use crate::ledger::{Ledger, MoveRecord, SwitchoverCause};
 use vipd_model::{Name, Term, Time};
 
 /// What a strike was for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Failure {
+pub(crate) enum StrikeCause {
     /// The member owned the VIP, and could not restore service (`turns.rs`).
-    Turn,
+    FailedTurn,
     /// The member was the target of a handover, and was not elected.
-    Handover,
+    MissedHandover,
     /// Nobody could connect to a service port (`reachability.rs`).
     ClosedPort,
     #[default]
@@ -29,9 +31,9 @@ pub(crate) enum Failure {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Record {
+struct StrikeRecord {
     count: u32,
-    last: Failure,
+    last_cause: StrikeCause,
     /// When the member last lost its clients, for whatever reason, or missed a handover.
     lost_at: Option<Time>,
     /// When it got clients again after that.
@@ -42,36 +44,36 @@ struct Record {
 
 /// `first` after one strike, and twice as long after each further one.
 fn backoff(first: Duration, strikes: u32) -> Duration {
-    Backoff { first, longest: LONGEST_WAIT }.after(strikes)
+    Backoff { first, longest: STRIKE_WAIT_MAX }.delay_after(strikes)
 }
 
 fn return_wait(min_hold: Duration, strikes: u32) -> Duration {
-    if strikes > 1 { backoff(min_hold.max(SHORTEST_WAIT), strikes).max(min_hold) } else { min_hold }
+    if strikes > 1 { backoff(min_hold.max(RETURN_WAIT_MIN), strikes).max(min_hold) } else { min_hold }
 }
 
-impl Record {
+impl StrikeRecord {
     /// The strikes that still count. They lapse when the member has neither failed, nor lost or regained its clients, for
-    /// twice its wait and [`PROBATION`] more. Failed turns count for as long as the outage lasts.
+    /// twice its wait and [`STRIKE_PROBATION`] more. Failed turns count for as long as the outage lasts.
     fn strikes(&self, now: Time, min_hold: Duration) -> u32 {
-        let probation = return_wait(min_hold, self.count.saturating_add(1)) + PROBATION;
+        let probation = return_wait(min_hold, self.count.saturating_add(1)) + STRIKE_PROBATION;
         let have_lapsed =
             self.lost_at.max(self.gained_at).max(self.failed_at).is_some_and(|at| now.since(at) >= probation);
-        if have_lapsed && self.last != Failure::Turn { 0 } else { self.count }
+        if have_lapsed && self.last_cause != StrikeCause::FailedTurn { 0 } else { self.count }
     }
 
     /// One fault may cost a member the VIP first and its tables next. That is one strike.
-    fn on_loss(&mut self, now: Time, min_hold: Duration, failure: Option<Failure>) {
+    fn on_clients_lost(&mut self, now: Time, min_hold: Duration, failure: Option<StrikeCause>) {
         self.count = self.strikes(now, min_hold);
         let is_new = self.gained_at.take().is_some() || self.count == 0;
         if is_new && let Some(failure) = failure {
-            (self.count, self.last) = (self.count.saturating_add(1), failure);
+            (self.count, self.last_cause) = (self.count.saturating_add(1), failure);
         }
         self.lost_at = Some(now);
     }
 
     fn on_missed_handover(&mut self, now: Time, min_hold: Duration) {
         self.count = self.strikes(now, min_hold).saturating_add(1);
-        (self.last, self.lost_at) = (Failure::Handover, Some(now));
+        (self.last_cause, self.lost_at) = (StrikeCause::MissedHandover, Some(now));
     }
 
     /// A member that goes on failing gets no clients, and so no new strike. Its strikes must not lapse meanwhile.
@@ -79,18 +81,18 @@ impl Record {
         (self.count, self.failed_at) = (self.strikes(now, min_hold), Some(now));
     }
 
-    fn on_gain(&mut self, now: Time, min_hold: Duration) {
+    fn on_clients_gained(&mut self, now: Time, min_hold: Duration) {
         self.count = self.strikes(now, min_hold);
         self.gained_at.get_or_insert(now);
     }
 
     fn has_failed_to_take_over(&self) -> bool {
-        matches!(self.last, Failure::Turn | Failure::Handover)
+        matches!(self.last_cause, StrikeCause::FailedTurn | StrikeCause::MissedHandover)
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Strikes(BTreeMap<Name, Record>);
+pub(crate) struct FailureStrikes(BTreeMap<Name, StrikeRecord>);
 
 /// A change of the ledger, and what the local member knows when it learns of it.
 pub(crate) struct LedgerChange<'a> {
@@ -100,12 +102,12 @@ pub(crate) struct LedgerChange<'a> {
     pub known: &'a Ledger,
     pub newer: &'a Ledger,
     /// The members that are known not to serve in full.
-    pub failing: BTreeMap<Name, Failure>,
+    pub failing: BTreeMap<Name, StrikeCause>,
 }
 
-impl Strikes {
+impl FailureStrikes {
     pub(crate) fn on_applied(&mut self, change: &LedgerChange<'_>) {
-        self.follow_owners(change);
+        self.on_owner_changes(change);
         let (before, after) = (&change.known.assignment, &change.newer.assignment);
         if before.version == after.version {
             return;
@@ -116,15 +118,15 @@ impl Strikes {
                 continue;
             }
             if let Some((from, failure)) = from.and_then(|from| change.failing.get_key_value(from)) {
-                self.of(from).on_loss(change.now, change.min_hold, Some(*failure));
+                self.record_mut(from).on_clients_lost(change.now, change.min_hold, Some(*failure));
             }
-            self.of(to).on_gain(change.now, change.min_hold);
+            self.record_mut(to).on_clients_gained(change.now, change.min_hold);
         }
     }
 
     /// Ignores claims from earlier terms, because a member that is starting or catching up cannot tell how long ago they
     /// were made.
-    fn follow_owners(&mut self, change: &LedgerChange<'_>) {
+    fn on_owner_changes(&mut self, change: &LedgerChange<'_>) {
         let LedgerChange { now, term, min_hold, known, newer, .. } = *change;
         let (Some(old), Some(new)) = (&known.claim, &newer.claim) else { return };
         if new.epoch <= old.epoch || new.term < term {
@@ -133,13 +135,17 @@ impl Strikes {
         // Several claims may be applied together, so the target may have owned the VIP before the present owner.
         let moves = || newer.moves.iter().filter(|moved| moved.epoch > old.epoch);
         if let Some(missed) = known.handover.as_ref().filter(|to| moves().all(|moved| moved.to != to.to)) {
-            self.of(&missed.to).on_missed_handover(now, min_hold);
+            self.record_mut(&missed.to).on_missed_handover(now, min_hold);
         }
         for moved in moves().filter(|moved| moved.term >= term) {
             if let Some(from) = &moved.from {
-                self.of(from).on_loss(now, min_hold, failure_behind(moved, change.failing.get(from)));
+                self.record_mut(from).on_clients_lost(
+                    now,
+                    min_hold,
+                    strike_cause_of(moved, change.failing.get(from)),
+                );
             }
-            self.of(&moved.to).on_gain(now, min_hold);
+            self.record_mut(&moved.to).on_clients_gained(now, min_hold);
         }
     }
 
@@ -150,18 +156,18 @@ impl Strikes {
         }
     }
 
-    fn of(&mut self, name: &Name) -> &mut Record {
+    fn record_mut(&mut self, name: &Name) -> &mut StrikeRecord {
         self.0.entry(name.clone()).or_default()
     }
 
     pub(crate) fn has_failed_turns(&self) -> bool {
-        self.0.values().any(Record::has_failed_to_take_over)
+        self.0.values().any(StrikeRecord::has_failed_to_take_over)
     }
 
     /// The next outage will have a new cause, so every member gets its next turn as soon as after any other failure.
     pub(crate) fn on_all_served(&mut self) {
         let failed = self.0.values_mut().filter(|record| record.has_failed_to_take_over());
-        failed.for_each(|record| record.last = Failure::Other);
+        failed.for_each(|record| record.last_cause = StrikeCause::Other);
     }
 
     /// Forgets the members that have left the cluster.
@@ -171,41 +177,45 @@ impl Strikes {
 }
 
 /// What the outgoing owner has failed at, if anything. `known` is its present fault.
-fn failure_behind(moved: &Move, known: Option<&Failure>) -> Option<Failure> {
+fn strike_cause_of(moved: &MoveRecord, known: Option<&StrikeCause>) -> Option<StrikeCause> {
     match moved.cause() {
-        Some(Cause::Unserved | Cause::Ec2 | Cause::Permission) => Some(Failure::Turn),
-        Some(Cause::Health | Cause::Ineligible) | None => Some(known.copied().unwrap_or_default()),
+        Some(SwitchoverCause::Unserved | SwitchoverCause::Ec2 | SwitchoverCause::Permission) => {
+            Some(StrikeCause::FailedTurn)
+        }
+        Some(SwitchoverCause::Health | SwitchoverCause::Ineligible) | None => {
+            Some(known.copied().unwrap_or_default())
+        }
         Some(
-            Cause::Operator
-            | Cause::Drain
-            | Cause::Stop
-            | Cause::Membership
-            | Cause::Failback
-            | Cause::Notice
-            | Cause::Return,
+            SwitchoverCause::Operator
+            | SwitchoverCause::Drain
+            | SwitchoverCause::Stop
+            | SwitchoverCause::Membership
+            | SwitchoverCause::Failback
+            | SwitchoverCause::Notice
+            | SwitchoverCause::Return,
         ) => None,
     }
 }
 
 /// The waits that follow from a member's strikes.
-impl Facts<'_> {
-    fn record(&self, name: &Name) -> Record {
+impl PlacementFacts<'_> {
+    fn strike_record(&self, name: &Name) -> StrikeRecord {
         let record = self.strikes.0.get(name).copied().unwrap_or_default();
-        Record { count: record.strikes(self.now, self.settings.tunable.min_hold), ..record }
+        StrikeRecord { count: record.strikes(self.now, self.settings.reloadable.min_hold), ..record }
     }
 
     pub(crate) fn strikes_of(&self, name: &Name) -> u32 {
-        self.record(name).count
+        self.strike_record(name).count
     }
 
     /// How long `name` has to be fit before clients that are served elsewhere return to it.
     pub(crate) fn return_wait(&self, name: &Name) -> Duration {
-        return_wait(self.settings.tunable.min_hold, self.strikes_of(name))
+        return_wait(self.settings.reloadable.min_hold, self.strikes_of(name))
     }
 
     /// If `name` has failed lately, returns how much longer it does not get the VIP from an owner that still serves.
     pub(crate) fn hold_left(&self, name: &Name) -> Duration {
-        let record = self.record(name);
+        let record = self.strike_record(name);
         match record.lost_at {
             Some(at) if record.count > 0 => self.return_wait(name).saturating_sub(self.now.since(at)),
             _ => Duration::ZERO,
@@ -215,14 +225,14 @@ impl Facts<'_> {
     /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer
     /// than [`TURN_WAIT`].
     pub(crate) fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
-        let record = self.record(name);
-        let wait = match record.last {
-            Failure::Turn if is_costly => backoff(COSTLY_TURN_WAIT, record.count),
-            Failure::Turn | Failure::Handover => backoff(TURN_WAIT, record.count),
-            Failure::ClosedPort | Failure::Other if is_costly => {
-                TURN_WAIT.min(self.settings.tunable.min_hold)
+        let record = self.strike_record(name);
+        let wait = match record.last_cause {
+            StrikeCause::FailedTurn if is_costly => backoff(COSTLY_TURN_WAIT, record.count),
+            StrikeCause::FailedTurn | StrikeCause::MissedHandover => backoff(TURN_WAIT, record.count),
+            StrikeCause::ClosedPort | StrikeCause::Other if is_costly => {
+                TURN_WAIT.min(self.settings.reloadable.min_hold)
             }
-            Failure::ClosedPort | Failure::Other => Duration::ZERO,
+            StrikeCause::ClosedPort | StrikeCause::Other => Duration::ZERO,
         };
         record.lost_at.is_none_or(|at| self.now.since(at) >= wait)
     }
@@ -232,14 +242,17 @@ impl Facts<'_> {
     pub(super) fn closed_port_wait(&self) -> Duration {
         // A member that has been down for long says nothing about the clients.
         let has_lost_clients = |other: &MemberState<'_>| {
-            let record = Record { failed_at: None, ..self.record(other.name()) };
-            record.strikes(self.now, self.settings.tunable.min_hold) > 0
+            let record = StrikeRecord { failed_at: None, ..self.strike_record(other.name()) };
+            record.strikes(self.now, self.settings.reloadable.min_hold) > 0
         };
         let is_shared = self.members.others.iter().any(has_lost_clients);
-        match self.record(self.me()) {
-            Record { count: count @ 1.., last: Failure::ClosedPort, gained_at: Some(_), .. } if is_shared => {
-                return_wait(self.settings.tunable.min_hold, count.saturating_add(1))
-            }
+        match self.strike_record(self.me()) {
+            StrikeRecord {
+                count: count @ 1..,
+                last_cause: StrikeCause::ClosedPort,
+                gained_at: Some(_),
+                ..
+            } if is_shared => return_wait(self.settings.reloadable.min_hold, count.saturating_add(1)),
             _ => Duration::ZERO,
         }
     }
@@ -253,15 +266,15 @@ mod tests {
     /// `T`urn, `M`isses a handover, is `D`rained, `G`ains clients, or `f`ails without clients. A dot is ten seconds.
     fn wait_after(events: &str) -> u64 {
         let (mut record, mut now, min_hold) =
-            (Record::default(), Time::from_millis(0), Duration::from_secs(10));
+            (StrikeRecord::default(), Time::from_millis(0), Duration::from_secs(10));
         for event in events.chars() {
             match event {
-                'F' => record.on_loss(now, min_hold, Some(Failure::Other)),
-                'T' => record.on_loss(now, min_hold, Some(Failure::Turn)),
-                'D' => record.on_loss(now, min_hold, None),
+                'F' => record.on_clients_lost(now, min_hold, Some(StrikeCause::Other)),
+                'T' => record.on_clients_lost(now, min_hold, Some(StrikeCause::FailedTurn)),
+                'D' => record.on_clients_lost(now, min_hold, None),
                 'M' => record.on_missed_handover(now, min_hold),
                 'f' => record.on_failing(now, min_hold),
-                'G' => record.on_gain(now, min_hold),
+                'G' => record.on_clients_gained(now, min_hold),
                 _ => now = now + Duration::from_secs(10),
             }
         }

@@ -16,14 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::assignment::{Candidates, Pool, Returns, assign};
-use super::choose::{Keep, Obstacle};
-use super::next_assignees::{Grounds, NextAssignees};
+use super::assignment::{AssignmentCandidates, ResourcePool, ReturnPolicy, assign};
+use super::choose::{KeepClientsReason, MoveObstacle};
+use super::next_assignees::{AssignmentExplainer, NextAssignees};
 use super::possible_assignee::PossibleAssignee;
-use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::service::Service;
-use crate::decide::choice::evidence::standing::{Standing, Standings};
-use vipd_model::{Name, Resource, Routing};
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::evidence::service::ServiceGrade;
+use crate::decide::choice::evidence::standing::{MemberStanding, MemberStandings};
+use vipd_model::{Name, RouteResource, RoutingMode};
 
 /// What the owner knows of one resource.
 #[derive(Debug, Default)]
@@ -32,14 +32,14 @@ pub(crate) struct ResourceState {
     /// currently associated with in EC2.
     pub assignee: Option<Name>,
     /// The former assignee. Set only until EC2 accepts the move to the new assignee.
-    pub still_at: Option<Name>,
+    pub former_assignee: Option<Name>,
     /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
     /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
     /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned assignee if vipd cannot even attempt
     /// the association.
-    pub refused: BTreeSet<Name>,
+    pub refused_targets: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
-    pub barred: BTreeSet<Name>,
+    pub barred_targets: BTreeSet<Name>,
     /// True if `refused` has the assigned assignee because vipd cannot attempt the association.
     pub is_undeliverable: bool,
     /// Describes the change if the resource is new to the assignment, or has another zone.
@@ -48,13 +48,13 @@ pub(crate) struct ResourceState {
 
 /// The resources that need an assignee.
 #[derive(Debug, Default)]
-pub(crate) struct Resources {
-    pub states: BTreeMap<Resource, ResourceState>,
+pub(crate) struct AssignableResources {
+    pub states: BTreeMap<RouteResource, ResourceState>,
     /// The tables, by zone.
-    pub zones: Vec<Pool>,
+    pub zones: Vec<ResourcePool>,
     /// The reason, if the Elastic IPs have to leave working assignees. Single routing moves them to the owner. Zonal routing
     /// spreads them over the members.
-    pub order: Option<String>,
+    pub move_order: Option<String>,
 }
 
 /// The candidate assignees, listed separately for route tables and for Elastic IPs.
@@ -67,25 +67,27 @@ pub(crate) struct PossibleAssignees {
 }
 
 /// What stands between one resource and one member, and the words for that.
-pub(super) type Hindrance = Option<(Obstacle, &'static str)>;
+pub(super) type ExplainedObstacle = Option<(MoveObstacle, &'static str)>;
 
-const REFUSED: Hindrance = Some((Obstacle::Refused, "EC2 refuses it as the target"));
+const REFUSED_BY_EC2: ExplainedObstacle = Some((MoveObstacle::RefusedByEc2, "EC2 refuses it as the target"));
 
-fn obstacle_of(hindrance: Hindrance) -> Obstacle {
-    hindrance.map_or(Obstacle::None, |(obstacle, _)| obstacle)
+fn obstacle_of(hindrance: ExplainedObstacle) -> MoveObstacle {
+    hindrance.map_or(MoveObstacle::None, |(obstacle, _)| obstacle)
 }
 
-impl Facts<'_> {
-    pub(crate) fn possible_assignees(&self, standings: &Standings) -> PossibleAssignees {
+impl PlacementFacts<'_> {
+    pub(crate) fn possible_assignees(&self, standings: &MemberStandings) -> PossibleAssignees {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
             let assignee = self.possible_assignee(name, record);
-            let keep = self.keeps_elastic_ips(name, record).then_some(Keep::ElasticIp);
-            for_elastic_ips.push(PossibleAssignee { keep: assignee.keep.or(keep), ..assignee.clone() });
+            let keep =
+                self.keeps_elastic_ips(name, record).then_some(KeepClientsReason::ElasticIpStillServed);
+            for_elastic_ips
+                .push(PossibleAssignee { keep_reason: assignee.keep_reason.or(keep), ..assignee.clone() });
             for_tables.push(assignee);
         }
         let listening = self.members.iter().filter(|member| {
-            let has_failed = self.is_known_to_fail(member) || member.service() == Service::Down;
+            let has_failed = self.is_known_to_fail(member) || member.grade() == ServiceGrade::Down;
             !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
         });
         let listening = listening.map(|member| member.name().clone()).collect();
@@ -95,65 +97,73 @@ impl Facts<'_> {
     /// Computes which member should serve each resource in the given `routing` mode.
     pub(crate) fn next_assignees(
         &self,
-        routing: Routing,
-        standings: &Standings,
+        routing: RoutingMode,
+        standings: &MemberStandings,
         members: &PossibleAssignees,
-        resources: &Resources,
+        resources: &AssignableResources,
     ) -> NextAssignees {
         let tables = self.assign_tables(standings, &members.for_tables, &members.listening, resources);
-        tables.and(self.assign_elastic_ips(routing, standings, &members.for_elastic_ips, resources))
+        tables.merge(self.assign_elastic_ips(routing, standings, &members.for_elastic_ips, resources))
     }
 
     fn assign_tables(
         &self,
-        standings: &Standings,
+        standings: &MemberStandings,
         members: &[PossibleAssignee],
         listening: &[Name],
-        resources: &Resources,
+        resources: &AssignableResources,
     ) -> NextAssignees {
-        let zones: BTreeMap<&Resource, &Pool> = resources
+        let zones: BTreeMap<&RouteResource, &ResourcePool> = resources
             .zones
             .iter()
             .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
             .collect();
         // If a table is moving back to a member in its own zone, keep that assignment until EC2 accepts the move. The
         // former assignee serves the table's clients meanwhile.
-        let is_returning = |table: &Resource, state: &ResourceState| {
-            let is_local = |name: &Name| zones.get(table).is_some_and(|pool| pool.locals.contains(name));
-            let at = state.still_at.as_ref().filter(|at| serves(members, at) && !is_local(at));
+        let is_returning = |table: &RouteResource, state: &ResourceState| {
+            let is_local =
+                |name: &Name| zones.get(table).is_some_and(|pool| pool.local_members.contains(name));
+            let at = state.former_assignee.as_ref().filter(|at| serves(members, at) && !is_local(at));
             at.is_some()
                 && state
                     .assignee
                     .as_ref()
                     .is_some_and(|assignee| is_local(assignee) && serves(members, assignee))
         };
-        let locals = |table: &Resource| zones.get(table).map_or_default(|pool| pool.locals.as_slice());
-        let would_lose_clients = |table: &Resource, state: &ResourceState, name: &Name| {
-            let current = state.still_at.as_ref().or(state.assignee.as_ref());
+        let locals =
+            |table: &RouteResource| zones.get(table).map_or_default(|pool| pool.local_members.as_slice());
+        let would_lose_clients = |table: &RouteResource, state: &ResourceState, name: &Name| {
+            let current = state.former_assignee.as_ref().or(state.assignee.as_ref());
             current.is_some_and(|current| current != name && listening.contains(current))
                 && self.is_out_of_reach(name, locals(table))
         };
-        let hindrance = &|table: &Resource, name: &Name| match resources.states.get(table) {
+        let hindrance = &|table: &RouteResource, name: &Name| match resources.states.get(table) {
             Some(state) if would_lose_clients(table, state, name) => {
-                Some((Obstacle::Barred, "it is cut off from their zone"))
+                Some((MoveObstacle::Barred, "it is cut off from their zone"))
             }
-            Some(state) if state.refused.contains(name) && !is_returning(table, state) => REFUSED,
+            Some(state) if state.refused_targets.contains(name) && !is_returning(table, state) => {
+                REFUSED_BY_EC2
+            }
             _ if self.is_cut_off_from(name, locals(table)) => {
-                Some((Obstacle::LastResort, "it has lost contact with their zone"))
+                Some((MoveObstacle::LastResort, "it has lost contact with their zone"))
             }
             _ => None,
         };
-        let obstacle = &|table: &Resource, name: &Name| obstacle_of(hindrance(table, name));
+        let obstacle = &|table: &RouteResource, name: &Name| obstacle_of(hindrance(table, name));
         let before = resources.states.iter().filter_map(|(table, state)| {
-            let start =
-                if is_returning(table, state) { state.assignee.as_ref() } else { start(members, state) };
+            let start = if is_returning(table, state) {
+                state.assignee.as_ref()
+            } else {
+                effective_assignee(members, state)
+            };
             Some((table.clone(), start?.clone()))
         });
         let before = &before.collect();
-        let regain_wait = &|table: &Resource, name: &Name| self.regain_wait(table, name);
-        let candidates = Candidates { members, obstacle, regain_wait, owner: self.me(), before };
+        let regain_wait = &|table: &RouteResource, name: &Name| self.regain_wait(table, name);
+        let candidates = AssignmentCandidates { members, obstacle, regain_wait, owner: self.me(), before };
         let assigned = assign(&resources.zones, &candidates);
-        Grounds { facts: self, standings, resources, before, hindrance }.explain(&resources.zones, assigned)
+        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle: hindrance }
+            .explain(&resources.zones, assigned)
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -187,58 +197,64 @@ impl Facts<'_> {
 
     fn assign_elastic_ips(
         &self,
-        routing: Routing,
-        standings: &Standings,
+        routing: RoutingMode,
+        standings: &MemberStandings,
         members: &[PossibleAssignee],
-        resources: &Resources,
+        resources: &AssignableResources,
     ) -> NextAssignees {
-        let states =
-            || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
-        let is_single = routing == Routing::Single;
-        let hindrance = &|address: &Resource, name: &Name| match resources.states.get(address) {
-            Some(state) if state.refused.contains(name) && state.assignee.as_ref() == Some(name) => REFUSED,
-            Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
-                Some((Obstacle::Barred, "with single routing, an Elastic IP goes to the owner"))
+        let states = || {
+            resources.states.iter().filter(|(resource, _)| matches!(resource, RouteResource::ElasticIp(_)))
+        };
+        let is_single = routing == RoutingMode::Single;
+        let hindrance = &|address: &RouteResource, name: &Name| match resources.states.get(address) {
+            Some(state) if state.refused_targets.contains(name) && state.assignee.as_ref() == Some(name) => {
+                REFUSED_BY_EC2
             }
-            Some(state) if state.barred.contains(name) => {
-                Some((Obstacle::Barred, "it has no free secondary address for the Elastic IP"))
+            Some(state) if is_single && name != self.me() && !state.barred_targets.contains(self.me()) => {
+                Some((MoveObstacle::Barred, "with single routing, an Elastic IP goes to the owner"))
             }
-            Some(state) if state.refused.contains(name) => REFUSED,
+            Some(state) if state.barred_targets.contains(name) => {
+                Some((MoveObstacle::Barred, "it has no free secondary address for the Elastic IP"))
+            }
+            Some(state) if state.refused_targets.contains(name) => REFUSED_BY_EC2,
             _ if self.members.get(name).is_some_and(|member| member.is_denied(address)) => {
-                Some((Obstacle::LastResort, "it lacks the permission for the Elastic IP"))
+                Some((MoveObstacle::LastResort, "it lacks the permission for the Elastic IP"))
             }
             _ => None,
         };
-        let obstacle = &|address: &Resource, name: &Name| obstacle_of(hindrance(address, name));
-        let is_ordered = resources.order.is_some();
+        let obstacle = &|address: &RouteResource, name: &Name| obstacle_of(hindrance(address, name));
+        let is_ordered = resources.move_order.is_some();
         let settled = |member: &PossibleAssignee| PossibleAssignee {
-            hold: Duration::ZERO,
+            hold_left: Duration::ZERO,
             return_wait: Some(Duration::ZERO),
             ..member.clone()
         };
         let all_settled: Vec<PossibleAssignee> = members.iter().map(settled).collect();
         let members = if is_ordered { &all_settled } else { members };
-        let pool = Pool {
+        let pool = ResourcePool {
             resources: states().map(|(address, _)| address.clone()).collect(),
-            locals: members
+            local_members: members
                 .iter()
                 .map(|member| member.name.clone())
                 .filter(|name| !is_single || name == self.me())
                 .collect(),
-            returns: match routing {
-                Routing::Single if is_ordered => Returns::Forced,
-                Routing::Zonal if is_ordered || self.settings.tunable.failback => Returns::WhenFit,
-                Routing::Single | Routing::Zonal => Returns::Never,
+            return_policy: match routing {
+                RoutingMode::Single if is_ordered => ReturnPolicy::Forced,
+                RoutingMode::Zonal if is_ordered || self.settings.reloadable.failback => {
+                    ReturnPolicy::WhenFit
+                }
+                RoutingMode::Single | RoutingMode::Zonal => ReturnPolicy::Never,
             },
         };
-        let before =
-            states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
+        let before = states().filter_map(|(address, state)| {
+            Some((address.clone(), effective_assignee(members, state)?.clone()))
+        });
         // With single routing, an Elastic IP returns to another member together with the VIP (`owner.rs`).
-        let regain_wait = &|address: &Resource, name: &Name| {
+        let regain_wait = &|address: &RouteResource, name: &Name| {
             if is_single && name != self.me() { None } else { self.regain_wait(address, name) }
         };
         let before = &before.collect();
-        let candidates = Candidates { members, obstacle, regain_wait, owner: self.me(), before };
+        let candidates = AssignmentCandidates { members, obstacle, regain_wait, owner: self.me(), before };
         let pools = [pool];
         let mut assigned = assign(&pools, &candidates);
         if is_single {
@@ -250,14 +266,17 @@ impl Facts<'_> {
                     .get(address)
                     .and_then(|name| members.iter().find(|member| member.name == *name));
                 let is_lost = |member: &PossibleAssignee| {
-                    member.keep.is_none() && self.is_silent(&member.name) && member.standing == Standing::Out
+                    member.keep_reason.is_none()
+                        && self.is_silent(&member.name)
+                        && member.standing == MemberStanding::NotServing
                 };
                 if assignee.is_none_or(is_lost) {
                     assigned.assignees.insert(address.clone(), self.me().clone());
                 }
             }
         }
-        Grounds { facts: self, standings, resources, before, hindrance }.explain(&pools, assigned)
+        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle: hindrance }
+            .explain(&pools, assigned)
     }
 
     fn is_silent(&self, name: &Name) -> bool {
@@ -268,12 +287,12 @@ impl Facts<'_> {
 /// Returns the member that `assign` should treat as the resource's current assignee. This is normally the assigned
 /// assignee. If the former assignee recovers before EC2 accepts the move, returns the former assignee instead. This cancels
 /// the move. A host that has just stalled has not recovered yet.
-fn start<'a>(members: &[PossibleAssignee], state: &'a ResourceState) -> Option<&'a Name> {
+fn effective_assignee<'a>(members: &[PossibleAssignee], state: &'a ResourceState) -> Option<&'a Name> {
     let has_stalled = |name: &Name| members.iter().any(|member| member.name == *name && member.has_stalled);
     let has_recovered = |at: &&Name| serves(members, at) && !has_stalled(at);
-    state.still_at.as_ref().filter(has_recovered).or(state.assignee.as_ref())
+    state.former_assignee.as_ref().filter(has_recovered).or(state.assignee.as_ref())
 }
 
 fn serves(members: &[PossibleAssignee], name: &Name) -> bool {
-    members.iter().any(|member| member.name == *name && member.standing == Standing::SERVING)
+    members.iter().any(|member| member.name == *name && member.standing == MemberStanding::SERVING)
 }

@@ -11,25 +11,27 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::choose::{Decision, Motive, Objection, Obstacle, Offer, Source, choose};
-use super::passed_over::{Demerit, Tie};
+use super::choose::{
+    MoveDecision, MoveMotive, MoveObstacle, MoveSource, OfferObjection, TargetOffer, choose,
+};
+use super::passed_over::{PassOverReason, TieBreaker};
 use super::possible_assignee::PossibleAssignee;
-use crate::decide::choice::evidence::members::Departure;
-use vipd_model::{Name, Resource};
+use crate::decide::choice::evidence::members::DepartureKind;
+use vipd_model::{Name, RouteResource};
 
-pub(crate) type Assignees = BTreeMap<Resource, Name>;
+pub(crate) type ResourceAssignees = BTreeMap<RouteResource, Name>;
 
 /// A set of resources that share the same local members, such as the route tables of one zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Pool {
-    pub resources: Vec<Resource>,
-    pub locals: Vec<Name>,
-    pub returns: Returns,
+pub(crate) struct ResourcePool {
+    pub resources: Vec<RouteResource>,
+    pub local_members: Vec<Name>,
+    pub return_policy: ReturnPolicy,
 }
 
 /// When the resources of a pool leave a working assignee for a local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Returns {
+pub(crate) enum ReturnPolicy {
     Never,
     /// When nothing speaks against that member (rule 5 of CHOICE-RULES.md).
     WhenFit,
@@ -38,45 +40,48 @@ pub(crate) enum Returns {
 }
 
 /// The members among which resources are assigned.
-pub(crate) struct Candidates<'a> {
+pub(crate) struct AssignmentCandidates<'a> {
     pub members: &'a [PossibleAssignee],
-    pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
-    /// See [`Offer::regain_wait`].
-    pub regain_wait: &'a dyn Fn(&Resource, &Name) -> Option<Duration>,
+    pub obstacle: &'a dyn Fn(&RouteResource, &Name) -> MoveObstacle,
+    /// See [`TargetOffer::regain_wait`].
+    pub regain_wait: &'a dyn Fn(&RouteResource, &Name) -> Option<Duration>,
     pub owner: &'a Name,
     /// The current assignment. A resource that is missing here has no assignee yet.
-    pub before: &'a Assignees,
+    pub before: &'a ResourceAssignees,
 }
 
-pub(crate) struct Assigned<'a> {
-    pub assignees: Assignees,
+pub(crate) struct AssignmentResult<'a> {
+    pub assignees: ResourceAssignees,
     /// The decision by which each resource has got its assignee, or keeps it.
-    pub decisions: BTreeMap<&'a Resource, Decision<'a>>,
+    pub decisions: BTreeMap<&'a RouteResource, MoveDecision<'a>>,
 }
 
 const MORE_LOAD: &str = "it serves more already";
 const EQUAL_LOAD: &str = "it serves at least as much already";
 
 /// Computes the next assignment.
-pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assigned<'a> {
+pub(crate) fn assign<'a>(
+    pools: &'a [ResourcePool],
+    candidates: &AssignmentCandidates<'a>,
+) -> AssignmentResult<'a> {
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let served = resources().filter(|resource| candidates.assignee_of(resource).is_some());
     let mut decisions: BTreeMap<_, _> =
         served.map(|resource| (resource, candidates.choose(resource, |_| ()))).collect();
-    decisions.retain(|_, decision| decision.moves_to().is_none());
+    decisions.retain(|_, decision| decision.immediate_target().is_none());
     let before = decisions.keys().filter_map(|resource| candidates.before.get_key_value(*resource));
-    let mut assignees: Assignees =
+    let mut assignees: ResourceAssignees =
         before.map(|(resource, assignee)| (resource.clone(), assignee.clone())).collect();
     // Local members come first, because the remaining resources are spread by each member's total load.
     for pool in pools {
-        let mut state = PoolState::new(pool, candidates, &assignees);
+        let mut state = PoolBalancer::new(pool, candidates, &assignees);
         state.place(candidates, &mut decisions);
         state.balance();
         state.record_returns(candidates, &mut decisions);
         let placed = pool.resources.iter().zip(state.assignees);
         assignees.extend(placed.filter_map(|(resource, assignee)| Some((resource.clone(), assignee?))));
     }
-    let mut loads = count(assignees.values());
+    let mut loads = count_loads(assignees.values());
     for resource in resources() {
         if assignees.contains_key(resource) {
             continue;
@@ -90,19 +95,19 @@ pub(crate) fn assign<'a>(pools: &'a [Pool], candidates: &Candidates<'a>) -> Assi
                 (loads.get(name).copied().unwrap_or_default(), MORE_LOAD),
             ]
         });
-        if let Some(to) = decision.moves_to() {
+        if let Some(to) = decision.immediate_target() {
             assignees.insert(resource.clone(), to.clone());
             *loads.entry(to.clone()).or_default() += 1;
             decisions.insert(resource, decision);
         }
     }
-    Assigned { assignees, decisions }
+    AssignmentResult { assignees, decisions }
 }
 
-impl<'a> Candidates<'a> {
-    fn choose<T: Tie>(&self, resource: &Resource, tie: impl Fn(&Name) -> T) -> Decision<'a> {
+impl<'a> AssignmentCandidates<'a> {
+    fn choose<T: TieBreaker>(&self, resource: &RouteResource, tie: impl Fn(&Name) -> T) -> MoveDecision<'a> {
         let assignee = self.assignee_of(resource);
-        let offers = self.others(resource).map(|member| Offer {
+        let offers = self.others(resource).map(|member| TargetOffer {
             regain_wait: (self.regain_wait)(resource, &member.name),
             ..self.with_obstacle(resource, member.offer_to(assignee))
         });
@@ -110,14 +115,14 @@ impl<'a> Candidates<'a> {
     }
 
     /// Decides for each local member whether `resource` could return to it now.
-    fn homes(&self, resource: &Resource, pool: &Pool) -> Homes<'a> {
-        let source = match pool.returns {
-            Returns::Never => return Homes::new(),
-            Returns::WhenFit => self.source(resource),
-            Returns::Forced => self.source(resource).leaving(Departure::Forced),
+    fn return_decisions(&self, resource: &RouteResource, pool: &ResourcePool) -> ReturnDecisions<'a> {
+        let source = match pool.return_policy {
+            ReturnPolicy::Never => return ReturnDecisions::new(),
+            ReturnPolicy::WhenFit => self.source(resource),
+            ReturnPolicy::Forced => self.source(resource).with_departure(DepartureKind::Forced),
         };
         let assignee = self.assignee_of(resource);
-        let locals = self.others(resource).filter(|member| pool.locals.contains(&member.name));
+        let locals = self.others(resource).filter(|member| pool.local_members.contains(&member.name));
         let offers = locals.filter_map(|member| member.return_offer_to(assignee));
         let offers = offers.map(|offer| self.with_obstacle(resource, offer));
         offers.map(|offer| (offer.name, choose(&source, &[offer], |_| ()))).collect()
@@ -127,47 +132,52 @@ impl<'a> Candidates<'a> {
     fn return_to(
         &self,
         home: &Name,
-        resource: &Resource,
-        pool: &Pool,
-        homes: &Homes<'a>,
-    ) -> Option<Decision<'a>> {
-        let &Decision::Move { to, motive, .. } = homes.get(home)? else { return None };
+        resource: &RouteResource,
+        pool: &ResourcePool,
+        homes: &ReturnDecisions<'a>,
+    ) -> Option<MoveDecision<'a>> {
+        let &MoveDecision::Move { to, motive, .. } = homes.get(home)? else { return None };
         let why_not = |member: &'a PossibleAssignee| {
             let offer = self.with_obstacle(resource, member.offer_to(self.assignee_of(resource)));
             let demerit = match homes.get(&member.name) {
-                Some(Decision::Move { .. }) => Demerit::Tie(EQUAL_LOAD),
-                Some(Decision::Wait { .. }) => Demerit::Wait,
-                Some(Decision::Stay(stay)) => {
-                    stay.objections().first().map_or(Demerit::Wait, |(_, part)| Demerit::Objection(*part))
+                Some(MoveDecision::Move { .. }) => PassOverReason::TieBreak(EQUAL_LOAD),
+                Some(MoveDecision::Wait { .. }) => PassOverReason::NotHealthyLongEnough,
+                Some(MoveDecision::Stay(stay)) => {
+                    stay.objections().first().map_or(PassOverReason::NotHealthyLongEnough, |(_, part)| {
+                        PassOverReason::Objection(*part)
+                    })
                 }
-                None if !pool.locals.contains(&member.name) => Demerit::NotMeant,
-                None if offer.obstacle == Obstacle::Barred => Demerit::Objection(Objection::Obstacle),
-                None => Demerit::Objection(Objection::Service),
+                None if !pool.local_members.contains(&member.name) => PassOverReason::BelongElsewhere,
+                None if offer.obstacle == MoveObstacle::Barred => {
+                    PassOverReason::Objection(OfferObjection::Obstacle)
+                }
+                None => PassOverReason::Objection(OfferObjection::Grade),
             };
             (offer, demerit)
         };
         let passed_over = self.others(resource).filter(|member| member.name != *home).map(why_not).collect();
-        Some(Decision::Move { to, motive, passed_over })
+        Some(MoveDecision::Move { to, motive, passed_over })
     }
 
-    fn source(&self, resource: &Resource) -> Source {
+    fn source(&self, resource: &RouteResource) -> MoveSource {
         let assignee = self.assignee_of(resource);
         let source = PossibleAssignee::source(assignee);
-        let obstacle = assignee.map_or(Obstacle::None, |assignee| (self.obstacle)(resource, &assignee.name));
-        Source { obstacle: obstacle.max(source.obstacle), ..source }
+        let obstacle =
+            assignee.map_or(MoveObstacle::None, |assignee| (self.obstacle)(resource, &assignee.name));
+        MoveSource { obstacle: obstacle.max(source.obstacle), ..source }
     }
 
-    fn with_obstacle(&self, resource: &Resource, offer: Offer<'a>) -> Offer<'a> {
-        Offer { obstacle: offer.obstacle.max((self.obstacle)(resource, offer.name)), ..offer }
+    fn with_obstacle(&self, resource: &RouteResource, offer: TargetOffer<'a>) -> TargetOffer<'a> {
+        TargetOffer { obstacle: offer.obstacle.max((self.obstacle)(resource, offer.name)), ..offer }
     }
 
-    fn assignee_of(&self, resource: &Resource) -> Option<&'a PossibleAssignee> {
+    fn assignee_of(&self, resource: &RouteResource) -> Option<&'a PossibleAssignee> {
         let name = self.before.get(resource)?;
         self.members.iter().find(|member| member.name == *name)
     }
 
     /// All members except the assignee of `resource`.
-    fn others(&self, resource: &Resource) -> impl Iterator<Item = &'a PossibleAssignee> + use<'a> {
+    fn others(&self, resource: &RouteResource) -> impl Iterator<Item = &'a PossibleAssignee> + use<'a> {
         let assignee = self.before.get(resource);
         self.members.iter().filter(move |member| Some(&member.name) != assignee)
     }
@@ -179,54 +189,62 @@ impl<'a> Candidates<'a> {
     }
 }
 
-fn count<'a>(assignees: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
+fn count_loads<'a>(assignees: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
     let mut loads = BTreeMap::new();
     assignees.for_each(|assignee| *loads.entry(assignee.clone()).or_default() += 1);
     loads
 }
 
 /// The decision about a resource's return, for each local member to which resources return at present.
-type Homes<'a> = BTreeMap<&'a Name, Decision<'a>>;
+type ReturnDecisions<'a> = BTreeMap<&'a Name, MoveDecision<'a>>;
 
 /// The working state for assigning one pool. `assignees` and `homes` are indexed like `pool.resources`. `loads` counts each
 /// member's resources in this pool.
-struct PoolState<'a> {
-    pool: &'a Pool,
+struct PoolBalancer<'a> {
+    pool: &'a ResourcePool,
     assignees: Vec<Option<Name>>,
-    homes: Vec<Homes<'a>>,
+    return_decisions: Vec<ReturnDecisions<'a>>,
     loads: BTreeMap<Name, usize>,
 }
 
-impl<'a> PoolState<'a> {
+impl<'a> PoolBalancer<'a> {
     /// `kept` has the resources that stay with their assignees. Only those can return to another member.
-    fn new(pool: &'a Pool, candidates: &Candidates<'a>, kept: &Assignees) -> Self {
+    fn new(pool: &'a ResourcePool, candidates: &AssignmentCandidates<'a>, kept: &ResourceAssignees) -> Self {
         let assignees: Vec<_> = pool.resources.iter().map(|resource| kept.get(resource).cloned()).collect();
         let homes = |resource| {
-            if kept.contains_key(resource) { candidates.homes(resource, pool) } else { Homes::new() }
+            if kept.contains_key(resource) {
+                candidates.return_decisions(resource, pool)
+            } else {
+                ReturnDecisions::new()
+            }
         };
         Self {
             pool,
-            homes: pool.resources.iter().map(homes).collect(),
-            loads: count(assignees.iter().flatten()),
+            return_decisions: pool.resources.iter().map(homes).collect(),
+            loads: count_loads(assignees.iter().flatten()),
             assignees,
         }
     }
 
     /// Assigns each resource without an assignee, if a local member is among the best.
-    fn place(&mut self, candidates: &Candidates<'a>, decisions: &mut BTreeMap<&'a Resource, Decision<'a>>) {
+    fn place(
+        &mut self,
+        candidates: &AssignmentCandidates<'a>,
+        decisions: &mut BTreeMap<&'a RouteResource, MoveDecision<'a>>,
+    ) {
         for (position, resource) in self.pool.resources.iter().enumerate() {
             if self.assignees.get(position) != Some(&None) {
                 continue;
             }
-            let is_local = |name: &Name| self.pool.locals.contains(name);
+            let is_local = |name: &Name| self.pool.local_members.contains(name);
             let decision = candidates.choose(resource, |name| {
                 [
                     (usize::from(!is_local(name)), "it is in another zone"),
                     (self.load(name), MORE_LOAD),
-                    (usize::from(!self.prefers(position, name)), EQUAL_LOAD),
+                    (usize::from(!self.is_default_assignee(position, name)), EQUAL_LOAD),
                 ]
             });
-            if let Some(to) = decision.moves_to().filter(|to| is_local(to)) {
+            if let Some(to) = decision.immediate_target().filter(|to| is_local(to)) {
                 self.give(position, to);
                 decisions.insert(resource, decision);
             }
@@ -236,15 +254,16 @@ impl<'a> PoolState<'a> {
     /// Records the decision for each resource that has returned to a local member, or that only waits for its return.
     fn record_returns(
         &self,
-        candidates: &Candidates<'a>,
-        decisions: &mut BTreeMap<&'a Resource, Decision<'a>>,
+        candidates: &AssignmentCandidates<'a>,
+        decisions: &mut BTreeMap<&'a RouteResource, MoveDecision<'a>>,
     ) {
-        for ((resource, assignee), homes) in self.pool.resources.iter().zip(&self.assignees).zip(&self.homes)
+        for ((resource, assignee), homes) in
+            self.pool.resources.iter().zip(&self.assignees).zip(&self.return_decisions)
         {
             let Some(assignee) = assignee else { continue };
-            let has_motive = decisions.get(resource).and_then(Decision::motive).is_some();
-            let is_held = !self.pool.locals.contains(assignee) && !has_motive;
-            let wishes = homes.values().filter(|wish| is_held && wish.motive() == Some(Motive::Return));
+            let has_motive = decisions.get(resource).and_then(MoveDecision::motive).is_some();
+            let is_held = !self.pool.local_members.contains(assignee) && !has_motive;
+            let wishes = homes.values().filter(|wish| is_held && wish.motive() == Some(MoveMotive::Return));
             let held = || wishes.min_by_key(|wish| wish.precedence()).cloned();
             if let Some(decision) = candidates.return_to(assignee, resource, self.pool, homes).or_else(held) {
                 decisions.insert(resource, decision);
@@ -262,15 +281,15 @@ impl<'a> PoolState<'a> {
 
     fn next_move(&self) -> Option<(usize, &'a Name)> {
         let mut moves = Vec::new();
-        for (position, (assignee, homes)) in self.assignees.iter().zip(&self.homes).enumerate() {
+        for (position, (assignee, homes)) in self.assignees.iter().zip(&self.return_decisions).enumerate() {
             let Some(assignee) = assignee else { continue };
-            let is_local = self.pool.locals.contains(assignee);
-            for receiver in homes.values().filter_map(Decision::moves_to) {
+            let is_local = self.pool.local_members.contains(assignee);
+            for receiver in homes.values().filter_map(MoveDecision::immediate_target) {
                 if !is_local || self.load(assignee) > self.load(receiver) + 1 {
                     // Prefer to move resources whose assignee is in another zone. Otherwise a local member could lose a
                     // resource only to get it back in a later iteration.
                     moves.push((
-                        (self.load(receiver), is_local, !self.prefers(position, receiver)),
+                        (self.load(receiver), is_local, !self.is_default_assignee(position, receiver)),
                         position,
                         receiver,
                     ));
@@ -295,8 +314,8 @@ impl<'a> PoolState<'a> {
     /// Returns true if `member` is the default assignee of the resource at `position`. The defaults are distributed
     /// round-robin among the local members. Ties go to the default assignee, so a member that recovers gets its old
     /// resource back.
-    fn prefers(&self, position: usize, member: &Name) -> bool {
-        let locals = &self.pool.locals;
+    fn is_default_assignee(&self, position: usize, member: &Name) -> bool {
+        let locals = &self.pool.local_members;
         position.checked_rem(locals.len()).and_then(|index| locals.get(index)) == Some(member)
     }
 }

@@ -5,12 +5,12 @@
 //!
 //! | step | rules | here |
 //! |---|---|---|
-//! | Clients need a motive to leave: a failure, a departure, a notice, a loss or a return. | 1, 2, 5 | [`Source::motives`] |
-//! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`Source::service`], [`Motive`] |
-//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`Keep`] |
-//! | The motive sets limits for the target. | 1, 2, 5 | [`Source::limits`] |
-//! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`Source::wait_for`] |
-//! | They go to the best of the remaining members. | 3 | [`Rank`], and then the caller's `tie` |
+//! | Clients need a motive to leave: a failure, a departure, a notice, a loss or a return. | 1, 2, 5 | [`MoveSource::motives`] |
+//! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`MoveSource::grade`], [`MoveMotive`] |
+//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`KeepClientsReason`] |
+//! | The motive sets limits for the target. | 1, 2, 5 | [`MoveSource::limits`] |
+//! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`MoveSource::wait_before_move`] |
+//! | They go to the best of the remaining members. | 3 | [`OfferRank`], and then the caller's `tie` |
 //!
 //! What differs between the VIP and a resource comes in as data:
 //!
@@ -18,262 +18,289 @@
 //! |---|---|---|
 //! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
 //! | who stays on a silent member (rule 4) | `elected.rs` | `possible_assignee.rs` |
-//! | who is a [`Home`] (rule 5) | `owner.rs` | `assignees.rs` |
+//! | who is a [`ReturnTarget`] (rule 5) | `owner.rs` | `assignees.rs` |
 //!
 //! `evidence/losses.rs` says for both where clients would regain a declared part (rule 5).
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::passed_over::{Demerit, PassedOver, Tie};
-use crate::decide::choice::evidence::drawbacks::Drawback;
-use crate::decide::choice::evidence::members::Departure;
-use crate::decide::choice::evidence::service::Service;
-use vipd_model::{Name, NoticeUrgency};
+use super::passed_over::{PassOverReason, PassedOverOffers, TieBreaker};
+use crate::decide::choice::evidence::drawbacks::TargetDrawback;
+use crate::decide::choice::evidence::members::DepartureKind;
+use crate::decide::choice::evidence::service::ServiceGrade;
+use vipd_model::{HostNoticeUrgency, Name};
 
 /// Decides what happens to the clients of `source`. `offers` are the other members. Among equal offers, the one with the
 /// lowest `tie` wins.
-pub(crate) fn choose<'a, T: Tie>(
-    source: &Source,
-    offers: &[Offer<'a>],
+pub(crate) fn choose<'a, T: TieBreaker>(
+    source: &MoveSource,
+    offers: &[TargetOffer<'a>],
     tie: impl Fn(&Name) -> T,
-) -> Decision<'a> {
+) -> MoveDecision<'a> {
     let decisions = source.motives(offers).map(|motive| decide(source, motive, offers, &tie));
-    decisions.min_by_key(Decision::precedence).unwrap_or(Decision::Stay(Stay::NoMotive))
+    decisions.min_by_key(MoveDecision::precedence).unwrap_or(MoveDecision::Stay(StayReason::NoMotive))
 }
 
-fn decide<'a, T: Tie>(
-    source: &Source,
-    motive: Motive,
-    offers: &[Offer<'a>],
+fn decide<'a, T: TieBreaker>(
+    source: &MoveSource,
+    motive: MoveMotive,
+    offers: &[TargetOffer<'a>],
     tie: impl Fn(&Name) -> T,
-) -> Decision<'a> {
-    if let (Some(keep), Motive::Failure | Motive::Departure) = (source.keep, motive) {
-        return Decision::Stay(Stay::Kept { motive, keep });
+) -> MoveDecision<'a> {
+    if let (Some(keep), MoveMotive::Failure | MoveMotive::Departure) = (source.keep_reason, motive) {
+        return MoveDecision::Stay(StayReason::Kept { motive, keep_reason: keep });
     }
     let limits = source.limits(motive);
-    let considered = || offers.iter().filter(|offer| offer.is_meant_by(motive));
+    let considered = || offers.iter().filter(|offer| offer.is_candidate_for(motive));
     let acceptable = || considered().filter(|offer| limits.objection_to(offer).is_none());
-    let is_lasting = |offer: &Offer<'_>| !acceptable().any(|other| offer.would_pass_clients_to(other));
+    let is_lasting = |offer: &TargetOffer<'_>| !acceptable().any(|other| offer.would_pass_clients_to(other));
     let lasting = acceptable().filter(|offer| is_lasting(offer));
     let best = lasting.min_by_key(|offer| (source.rank(offer, motive), tie(offer.name)));
     let Some(&to) = best else {
         let objections = considered().filter_map(|offer| Some((*offer, limits.objection_to(offer)?)));
-        return Decision::Stay(Stay::NoTarget { motive, objections: objections.collect() });
+        return MoveDecision::Stay(StayReason::NoTarget { motive, objections: objections.collect() });
     };
-    let demerit = |offer: &Offer<'_>| match limits.objection_to(offer) {
-        _ if !offer.is_meant_by(motive) => Demerit::NotMeant,
-        Some(objection) => Demerit::Objection(objection),
-        None if !is_lasting(offer) => Demerit::Objection(Objection::Notice),
-        None => (source.rank(offer, motive).behind(&source.rank(&to, motive)))
-            .unwrap_or_else(|| Demerit::Tie(tie(offer.name).behind(&tie(to.name)))),
+    let demerit = |offer: &TargetOffer<'_>| match limits.objection_to(offer) {
+        _ if !offer.is_candidate_for(motive) => PassOverReason::BelongElsewhere,
+        Some(objection) => PassOverReason::Objection(objection),
+        None if !is_lasting(offer) => PassOverReason::Objection(OfferObjection::HostNotice),
+        None => (source.rank(offer, motive).why_behind(&source.rank(&to, motive)))
+            .unwrap_or_else(|| PassOverReason::TieBreak(tie(offer.name).behind(&tie(to.name)))),
     };
     let others = offers.iter().filter(|offer| offer.name != to.name);
     let passed_over = others.map(|offer| (*offer, demerit(offer))).collect();
-    match source.wait_for(&to, motive) {
-        Duration::ZERO => Decision::Move { to, motive, passed_over },
-        left => Decision::Wait { to, motive, left, passed_over },
+    match source.wait_before_move(&to, motive) {
+        Duration::ZERO => MoveDecision::Move { to, motive, passed_over },
+        left => MoveDecision::Wait { to, motive, remaining: left, passed_over },
     }
 }
 
 /// The member that has the clients.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Source {
+pub(crate) struct MoveSource {
     /// What its clients get. That is nothing if the member is lost (rule 6, `evidence/standing.rs`).
-    pub service: Service,
-    pub departure: Option<Departure>,
-    pub notice: NoticeUrgency,
-    pub obstacle: Obstacle,
-    pub keep: Option<Keep>,
+    pub grade: ServiceGrade,
+    pub departure: Option<DepartureKind>,
+    pub notice: HostNoticeUrgency,
+    pub obstacle: MoveObstacle,
+    pub keep_reason: Option<KeepClientsReason>,
 }
 
-impl Source {
+impl MoveSource {
     /// A source that serves the clients like `service`, and about which nothing else is known.
-    pub(crate) const fn serving(service: Service) -> Self {
-        Self { service, departure: None, notice: NoticeUrgency::Stays, obstacle: Obstacle::None, keep: None }
+    pub(crate) const fn with_grade(service: ServiceGrade) -> Self {
+        Self {
+            grade: service,
+            departure: None,
+            notice: HostNoticeUrgency::Stays,
+            obstacle: MoveObstacle::None,
+            keep_reason: None,
+        }
     }
 
     /// This source, if it were told to give up its clients now.
-    pub(crate) fn leaving(self, departure: Departure) -> Self {
-        Self { departure: Some(departure), keep: None, ..self }
+    pub(crate) fn with_departure(self, departure: DepartureKind) -> Self {
+        Self { departure: Some(departure), keep_reason: None, ..self }
     }
 
-    fn motives(&self, offers: &[Offer<'_>]) -> impl Iterator<Item = Motive> {
+    fn motives(&self, offers: &[TargetOffer<'_>]) -> impl Iterator<Item = MoveMotive> {
         let all = [
-            (Motive::Failure, self.service.worst_replacement().is_some()),
-            (Motive::Refusal, self.obstacle == Obstacle::Refused),
-            (Motive::Departure, self.departure.is_some()),
-            (Motive::Notice, self.notice.is_leaving()),
-            (Motive::Loss, offers.iter().any(|offer| offer.is_meant_by(Motive::Loss))),
-            (Motive::Return, offers.iter().any(|offer| offer.is_meant_by(Motive::Return))),
+            (MoveMotive::Failure, self.grade.worst_replacement().is_some()),
+            (MoveMotive::Ec2Refusal, self.obstacle == MoveObstacle::RefusedByEc2),
+            (MoveMotive::Departure, self.departure.is_some()),
+            (MoveMotive::HostNotice, self.notice.is_leaving()),
+            (
+                MoveMotive::ServiceLoss,
+                offers.iter().any(|offer| offer.is_candidate_for(MoveMotive::ServiceLoss)),
+            ),
+            (MoveMotive::Return, offers.iter().any(|offer| offer.is_candidate_for(MoveMotive::Return))),
         ];
         all.into_iter().filter_map(|(motive, applies)| applies.then_some(motive))
     }
 
     /// The worst offer that is still worth a move. The less the clients have to lose, the less they ask.
-    fn limits(&self, motive: Motive) -> Limits {
-        let no_loss = Limits {
-            service: self.service.worst_match(),
-            drawback: Drawback::HARMLESS,
-            is_denied: false,
-            ..Limits::ANY
+    fn limits(&self, motive: MoveMotive) -> OfferLimits {
+        let no_loss = OfferLimits {
+            grade: self.grade.worst_equivalent(),
+            drawback: TargetDrawback::HARMLESS,
+            may_lack_permission: false,
+            ..OfferLimits::ANY
         };
         match motive {
             // Rule 1. Clients that are partly served do not trade one expected part for another.
-            Motive::Failure => Limits {
-                service: self.service.worst_replacement().unwrap_or(Service::Healthy),
-                drawback: if self.service.is_up() { Drawback::TOLERABLE } else { Drawback::WORST },
-                obstacle: if self.service == Service::Down { Obstacle::Refused } else { self.obstacle },
-                ..Limits::ANY
+            MoveMotive::Failure => OfferLimits {
+                grade: self.grade.worst_replacement().unwrap_or(ServiceGrade::Healthy),
+                drawback: if self.grade.is_up() { TargetDrawback::TOLERABLE } else { TargetDrawback::WORST },
+                obstacle: if self.grade == ServiceGrade::Down {
+                    MoveObstacle::RefusedByEc2
+                } else {
+                    self.obstacle
+                },
+                ..OfferLimits::ANY
             },
-            Motive::Refusal => Limits { obstacle: Obstacle::LastResort, ..Limits::ANY },
+            MoveMotive::Ec2Refusal => OfferLimits { obstacle: MoveObstacle::LastResort, ..OfferLimits::ANY },
             // Rule 2.
-            Motive::Departure if self.departure == Some(Departure::Planned) && self.service.is_up() => {
+            MoveMotive::Departure if self.departure == Some(DepartureKind::Planned) && self.grade.is_up() => {
                 no_loss
             }
-            Motive::Departure => Limits::ANY,
+            MoveMotive::Departure => OfferLimits::ANY,
             // The target's host has to stay up longer. With minutes left, a mere difference is better than an outage.
-            Motive::Notice => Limits {
-                obstacle: Obstacle::None,
+            MoveMotive::HostNotice => OfferLimits {
+                obstacle: MoveObstacle::None,
                 drawback: if self.notice.has_only_minutes_left() {
-                    Drawback::TOLERABLE
+                    TargetDrawback::TOLERABLE
                 } else {
-                    Drawback::HARMLESS
+                    TargetDrawback::HARMLESS
                 },
-                notice: if self.notice == NoticeUrgency::Imminent {
-                    NoticeUrgency::Beginning
+                notice: if self.notice == HostNoticeUrgency::Imminent {
+                    HostNoticeUrgency::Beginning
                 } else {
-                    NoticeUrgency::Stays
+                    HostNoticeUrgency::Stays
                 },
                 ..no_loss
             },
             // Rule 5. A declared part outweighs any mere difference.
-            Motive::Loss => Limits { drawback: Drawback::TOLERABLE, ..self.limits(Motive::Return) },
+            MoveMotive::ServiceLoss => {
+                OfferLimits { drawback: TargetDrawback::TOLERABLE, ..self.limits(MoveMotive::Return) }
+            }
             // Rule 5. Nothing forces a return, so nothing may speak against it.
-            Motive::Return => Limits {
-                obstacle: Obstacle::None,
-                service: self.service,
-                notice: NoticeUrgency::Stays,
+            MoveMotive::Return => OfferLimits {
+                obstacle: MoveObstacle::None,
+                grade: self.grade,
+                notice: HostNoticeUrgency::Stays,
                 ..no_loss
             },
         }
     }
 
-    fn rank(&self, offer: &Offer<'_>, motive: Motive) -> Rank {
-        let home = if motive == Motive::Return { offer.home } else { None };
-        Rank {
+    fn rank(&self, offer: &TargetOffer<'_>, motive: MoveMotive) -> OfferRank {
+        let home = if motive == MoveMotive::Return { offer.return_target } else { None };
+        OfferRank {
             priority: Reverse(home.map(|home| home.priority)),
-            is_incomplete: self.service == Service::Partial && offer.drawback.lacks_expected_part(),
-            wait: self.wait_for(offer, motive),
+            lacks_expected_part: self.grade == ServiceGrade::Partial && offer.drawback.lacks_expected_part(),
+            wait: self.wait_before_move(offer, motive),
             obstacle: offer.obstacle,
-            service: offer.drawback.lowers(offer.service),
-            costs_parts: offer.drawback > Drawback::TOLERABLE,
-            is_denied: offer.is_denied,
+            grade: offer.drawback.effective_grade(offer.grade),
+            costs_parts: offer.drawback > TargetDrawback::TOLERABLE,
+            lacks_permission: offer.lacks_permission,
             drawback: offer.drawback,
             notice: offer.notice,
-            has_just_failed: !offer.hold.is_zero(),
+            has_just_failed: !offer.hold_left.is_zero(),
         }
     }
 
     /// Rules 5 and 8: how long the clients wait before they go to `offer`. A wait never prolongs an outage.
-    fn wait_for(&self, offer: &Offer<'_>, motive: Motive) -> Duration {
+    fn wait_before_move(&self, offer: &TargetOffer<'_>, motive: MoveMotive) -> Duration {
         match motive {
-            Motive::Failure if self.service.is_up() => offer.hold,
-            Motive::Notice if !self.notice.has_only_minutes_left() => offer.hold,
-            Motive::Loss => offer.regain_wait.unwrap_or_default(),
-            Motive::Return => offer.home.map_or_default(|home| home.wait),
-            Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => Duration::ZERO,
+            MoveMotive::Failure if self.grade.is_up() => offer.hold_left,
+            MoveMotive::HostNotice if !self.notice.has_only_minutes_left() => offer.hold_left,
+            MoveMotive::ServiceLoss => offer.regain_wait.unwrap_or_default(),
+            MoveMotive::Return => offer.return_target.map_or_default(|home| home.wait),
+            MoveMotive::Failure | MoveMotive::Ec2Refusal | MoveMotive::Departure | MoveMotive::HostNotice => {
+                Duration::ZERO
+            }
         }
     }
 }
 
-impl Service {
+impl ServiceGrade {
     /// Rule 1: the worst grade for which clients leave a member with this one, or `None` if they stay. A doubt moves nobody,
     /// and only clients that get nothing go to a member that is not known to serve in full.
     fn worst_replacement(self) -> Option<Self> {
         match self {
-            Service::Healthy | Service::Unknown => None,
-            Service::Partial | Service::Absent => Some(Service::Healthy),
-            Service::Down => Some(Service::Absent),
+            ServiceGrade::Healthy | ServiceGrade::Unknown => None,
+            ServiceGrade::Partial | ServiceGrade::Absent => Some(ServiceGrade::Healthy),
+            ServiceGrade::Down => Some(ServiceGrade::Absent),
         }
     }
 
-    pub fn gives_way_to(self, other: Self) -> bool {
+    pub fn yields_to(self, other: Self) -> bool {
         self.worst_replacement().is_some_and(|worst| other <= worst)
     }
 }
 
 /// What the clients would get from another member.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Offer<'a> {
+pub(crate) struct TargetOffer<'a> {
     pub name: &'a Name,
-    pub obstacle: Obstacle,
-    pub service: Service,
-    pub drawback: Drawback,
+    pub obstacle: MoveObstacle,
+    pub grade: ServiceGrade,
+    pub drawback: TargetDrawback,
     /// The member would become the owner, and lacks a permission that the present one has.
-    pub is_denied: bool,
-    pub notice: NoticeUrgency,
+    pub lacks_permission: bool,
+    pub notice: HostNoticeUrgency,
     /// The rest of its waiting time, if the member has just failed. `evidence/strikes.rs` doubles that time (rule 8).
-    pub hold: Duration,
-    pub home: Option<Home>,
+    pub hold_left: Duration,
+    pub return_target: Option<ReturnTarget>,
     /// Set if the clients would regain a declared part there: how much longer the member has to serve it first.
     pub regain_wait: Option<Duration>,
 }
 
-impl Offer<'_> {
+impl TargetOffer<'_> {
     /// Some motives draw the clients to a certain member. The others only drive them away.
-    fn is_meant_by(&self, motive: Motive) -> bool {
+    fn is_candidate_for(&self, motive: MoveMotive) -> bool {
         match motive {
-            Motive::Loss => self.regain_wait.is_some(),
-            Motive::Return => self.home.is_some(),
-            Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => true,
+            MoveMotive::ServiceLoss => self.regain_wait.is_some(),
+            MoveMotive::Return => self.return_target.is_some(),
+            MoveMotive::Failure | MoveMotive::Ec2Refusal | MoveMotive::Departure | MoveMotive::HostNotice => {
+                true
+            }
         }
     }
 
     /// Returns true if a notice from AWS would move the clients on from this member to `other` at once.
     fn would_pass_clients_to(&self, other: &Self) -> bool {
-        let source = Source { notice: self.notice, ..Source::serving(self.service) };
+        let source = MoveSource { notice: self.notice, ..MoveSource::with_grade(self.grade) };
         self.notice.is_leaving()
-            && source.limits(Motive::Notice).objection_to(other).is_none()
-            && source.wait_for(other, Motive::Notice).is_zero()
+            && source.limits(MoveMotive::HostNotice).objection_to(other).is_none()
+            && source.wait_before_move(other, MoveMotive::HostNotice).is_zero()
     }
 }
 
 /// Rule 3. The fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct OfferRank {
     priority: Reverse<Option<u32>>,
     /// Clients that are partly served rather wait for a member that has everything.
-    is_incomplete: bool,
+    lacks_expected_part: bool,
     wait: Duration,
-    obstacle: Obstacle,
-    service: Service,
+    obstacle: MoveObstacle,
+    grade: ServiceGrade,
     costs_parts: bool,
-    is_denied: bool,
-    drawback: Drawback,
-    notice: NoticeUrgency,
+    lacks_permission: bool,
+    drawback: TargetDrawback,
+    notice: HostNoticeUrgency,
     has_just_failed: bool,
 }
 
-impl Rank {
+impl OfferRank {
     /// The first field that puts this rank behind `best`, or `None` if they are equal.
-    fn behind(&self, best: &Self) -> Option<Demerit> {
-        let drawback = if self.drawback > Drawback::HARMLESS {
-            Demerit::Objection(Objection::Drawback)
+    fn why_behind(&self, best: &Self) -> Option<PassOverReason> {
+        let drawback = if self.drawback > TargetDrawback::HARMLESS {
+            PassOverReason::Objection(OfferObjection::Drawback)
         } else {
-            Demerit::Tie("it has fewer backends down, so it may have forgotten a server's maintenance")
+            PassOverReason::TieBreak(
+                "it has fewer backends down, so it may have forgotten a server's maintenance",
+            )
         };
         let differences = [
-            (self.priority != best.priority, Demerit::Tie("it has a lower priority")),
-            (self.is_incomplete != best.is_incomplete, Demerit::Objection(Objection::Drawback)),
-            (self.wait != best.wait, Demerit::Wait),
-            (self.obstacle != best.obstacle, Demerit::Objection(Objection::Obstacle)),
-            (self.service != best.service, Demerit::Objection(Objection::Service)),
-            (self.costs_parts != best.costs_parts, Demerit::Objection(Objection::Drawback)),
-            (self.is_denied != best.is_denied, Demerit::Objection(Objection::Denial)),
+            (self.priority != best.priority, PassOverReason::TieBreak("it has a lower priority")),
+            (
+                self.lacks_expected_part != best.lacks_expected_part,
+                PassOverReason::Objection(OfferObjection::Drawback),
+            ),
+            (self.wait != best.wait, PassOverReason::NotHealthyLongEnough),
+            (self.obstacle != best.obstacle, PassOverReason::Objection(OfferObjection::Obstacle)),
+            (self.grade != best.grade, PassOverReason::Objection(OfferObjection::Grade)),
+            (self.costs_parts != best.costs_parts, PassOverReason::Objection(OfferObjection::Drawback)),
+            (
+                self.lacks_permission != best.lacks_permission,
+                PassOverReason::Objection(OfferObjection::MissingPermission),
+            ),
             (self.drawback != best.drawback, drawback),
-            (self.notice != best.notice, Demerit::Objection(Objection::Notice)),
-            (self.has_just_failed != best.has_just_failed, Demerit::Wait),
+            (self.notice != best.notice, PassOverReason::Objection(OfferObjection::HostNotice)),
+            (self.has_just_failed != best.has_just_failed, PassOverReason::NotHealthyLongEnough),
         ];
         differences.into_iter().find_map(|(differs, demerit)| differs.then_some(demerit))
     }
@@ -281,7 +308,7 @@ impl Rank {
 
 /// Marks a member to which the clients return (rule 5).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Home {
+pub(crate) struct ReturnTarget {
     /// The clients wait for the home with the highest priority, so that they move only once.
     pub priority: u32,
     /// How much longer the member has to stay healthy first.
@@ -290,12 +317,12 @@ pub(crate) struct Home {
 
 /// What stands between the clients and a member, whatever its health. Variants are ordered from mildest to most severe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Obstacle {
+pub(crate) enum MoveObstacle {
     None,
     /// The move might not work, for example because the member cannot use EC2.
     LastResort,
     /// EC2 has refused to point the resource at this member, so other members are tried first.
-    Refused,
+    RefusedByEc2,
     /// The member gets no clients, but may keep those that it has.
     Barred,
 }
@@ -303,98 +330,98 @@ pub(crate) enum Obstacle {
 /// Why clients should leave their member. The member's own trouble with EC2 is no such reason (rule 7). If that trouble
 /// leaves a route wrong, `stuck/turns.rs` lets another member try.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Motive {
+pub(crate) enum MoveMotive {
     /// Rule 1: the member fails.
     Failure,
     /// EC2 refuses to point the resource at the member, so its clients never arrive.
-    Refusal,
+    Ec2Refusal,
     /// Rule 2: the member is drained or stopping, or an operator asks for the move.
     Departure,
     /// Rule 2: AWS is going to take the member's host down.
-    Notice,
+    HostNotice,
     /// Rule 5: a move that no operator asked for has cost the clients a declared part.
-    Loss,
+    ServiceLoss,
     /// Rule 5: the clients belong on another member.
     Return,
 }
 
 /// Why a member keeps its clients in spite of a failure or a departure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Keep {
+pub(crate) enum KeepClientsReason {
     /// The callers do not set this for a member that is lost or stopping, or for a move that an operator forces.
     Paused,
     /// The member might not have failed, or all members might have.
-    InDoubt,
+    FailureInDoubt,
     /// Rule 4: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
     /// `Facts::keeps_elastic_ips` in `possible_assignee.rs` limits the time.
-    ElasticIp,
+    ElasticIpStillServed,
     /// The owner has got its turn only to move routes between other members, and has not finished.
-    Calling,
+    MovingRoutesForOthers,
 }
 
-/// The worst value that is acceptable in each part of an [`Offer`].
+/// The worst value that is acceptable in each part of an [`TargetOffer`].
 #[derive(Clone, Copy)]
-struct Limits {
-    obstacle: Obstacle,
-    service: Service,
-    drawback: Drawback,
-    is_denied: bool,
-    notice: NoticeUrgency,
+struct OfferLimits {
+    obstacle: MoveObstacle,
+    grade: ServiceGrade,
+    drawback: TargetDrawback,
+    may_lack_permission: bool,
+    notice: HostNoticeUrgency,
 }
 
-impl Limits {
+impl OfferLimits {
     const ANY: Self = Self {
-        obstacle: Obstacle::Refused,
-        service: Service::Down,
-        drawback: Drawback::WORST,
-        is_denied: true,
-        notice: NoticeUrgency::Imminent,
+        obstacle: MoveObstacle::RefusedByEc2,
+        grade: ServiceGrade::Down,
+        drawback: TargetDrawback::WORST,
+        may_lack_permission: true,
+        notice: HostNoticeUrgency::Imminent,
     };
 
-    fn objection_to(&self, offer: &Offer<'_>) -> Option<Objection> {
-        if offer.obstacle == Obstacle::Barred {
-            Some(Objection::Obstacle)
-        } else if offer.service > self.service {
-            Some(Objection::Service)
+    fn objection_to(&self, offer: &TargetOffer<'_>) -> Option<OfferObjection> {
+        if offer.obstacle == MoveObstacle::Barred {
+            Some(OfferObjection::Obstacle)
+        } else if offer.grade > self.grade {
+            Some(OfferObjection::Grade)
         } else if offer.obstacle > self.obstacle {
-            Some(Objection::Obstacle)
-        } else if offer.is_denied && !self.is_denied {
-            Some(Objection::Denial)
+            Some(OfferObjection::Obstacle)
+        } else if offer.lacks_permission && !self.may_lack_permission {
+            Some(OfferObjection::MissingPermission)
         } else if offer.drawback > self.drawback {
-            Some(Objection::Drawback)
+            Some(OfferObjection::Drawback)
         } else {
-            (offer.notice > self.notice).then_some(Objection::Notice)
+            (offer.notice > self.notice).then_some(OfferObjection::HostNotice)
         }
     }
 }
 
-/// The part of an [`Offer`] that rules it out.
+/// The part of an [`TargetOffer`] that rules it out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Objection {
+pub(crate) enum OfferObjection {
     Obstacle,
-    Service,
-    Denial,
+    Grade,
+    MissingPermission,
     Drawback,
-    Notice,
+    HostNotice,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Decision<'a> {
-    Move { to: Offer<'a>, motive: Motive, passed_over: PassedOver<'a> },
-    Wait { to: Offer<'a>, motive: Motive, left: Duration, passed_over: PassedOver<'a> },
-    Stay(Stay<'a>),
+pub(crate) enum MoveDecision<'a> {
+    Move { to: TargetOffer<'a>, motive: MoveMotive, passed_over: PassedOverOffers<'a> },
+    Wait { to: TargetOffer<'a>, motive: MoveMotive, remaining: Duration, passed_over: PassedOverOffers<'a> },
+    Stay(StayReason<'a>),
 }
 
 /// Why the clients stay. `reasons.rs` puts it into words.
 #[derive(Clone, Debug)]
-pub(crate) enum Stay<'a> {
+pub(crate) enum StayReason<'a> {
     NoMotive,
-    Kept { motive: Motive, keep: Keep },
-    NoTarget { motive: Motive, objections: Vec<(Offer<'a>, Objection)> },
+    Kept { motive: MoveMotive, keep_reason: KeepClientsReason },
+    NoTarget { motive: MoveMotive, objections: Vec<(TargetOffer<'a>, OfferObjection)> },
 }
 
-impl<'a> Stay<'a> {
-    pub(crate) fn objections(&self) -> &[(Offer<'a>, Objection)] {
+impl<'a> StayReason<'a> {
+    pub(crate) fn objections(&self) -> &[(TargetOffer<'a>, OfferObjection)] {
         match self {
             Self::NoTarget { objections, .. } => objections,
             Self::NoMotive | Self::Kept { .. } => &[],
@@ -402,9 +429,9 @@ impl<'a> Stay<'a> {
     }
 }
 
-impl<'a> Decision<'a> {
+impl<'a> MoveDecision<'a> {
     /// The member to which the clients go at once.
-    pub(crate) fn moves_to(&self) -> Option<&'a Name> {
+    pub(crate) fn immediate_target(&self) -> Option<&'a Name> {
         match self {
             Self::Move { to, .. } => Some(to.name),
             Self::Wait { .. } | Self::Stay(_) => None,
@@ -412,7 +439,7 @@ impl<'a> Decision<'a> {
     }
 
     /// The member to which the clients go, now or after a wait.
-    pub(crate) fn target(&self) -> Result<Offer<'a>, &Stay<'a>> {
+    pub(crate) fn target(&self) -> Result<TargetOffer<'a>, &StayReason<'a>> {
         match self {
             Self::Move { to, .. } | Self::Wait { to, .. } => Ok(*to),
             Self::Stay(stay) => Err(stay),
@@ -420,17 +447,19 @@ impl<'a> Decision<'a> {
     }
 
     /// Why the clients leave, or would like to.
-    pub(crate) fn motive(&self) -> Option<Motive> {
+    pub(crate) fn motive(&self) -> Option<MoveMotive> {
         match self {
             Self::Move { motive, .. }
             | Self::Wait { motive, .. }
-            | Self::Stay(Stay::Kept { motive, .. } | Stay::NoTarget { motive, .. }) => Some(*motive),
-            Self::Stay(Stay::NoMotive) => None,
+            | Self::Stay(StayReason::Kept { motive, .. } | StayReason::NoTarget { motive, .. }) => {
+                Some(*motive)
+            }
+            Self::Stay(StayReason::NoMotive) => None,
         }
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(self, Self::Stay(Stay::Kept { keep: Keep::Paused, .. }))
+        matches!(self, Self::Stay(StayReason::Kept { keep_reason: KeepClientsReason::Paused, .. }))
     }
 
     /// Of several motives, the one that moves the clients soonest decides. If none moves them, an operator who has ordered
@@ -438,9 +467,9 @@ impl<'a> Decision<'a> {
     pub(super) fn precedence(&self) -> (Duration, bool) {
         match self {
             Self::Move { .. } => (Duration::ZERO, false),
-            Self::Wait { left, .. } => (*left, false),
+            Self::Wait { remaining: left, .. } => (*left, false),
             Self::Stay(stay) => {
-                (Duration::MAX, !matches!(stay, Stay::NoTarget { motive: Motive::Departure, .. }))
+                (Duration::MAX, !matches!(stay, StayReason::NoTarget { motive: MoveMotive::Departure, .. }))
             }
         }
     }

@@ -4,31 +4,33 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::choose::{Decision, Home, Keep, Motive, Obstacle, Offer, Source};
-use super::passed_over::Pick;
-use crate::decide::choice::Facts;
-use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::members::{Departure, MemberState};
-use crate::decide::choice::evidence::service::Service;
+use super::choose::{
+    KeepClientsReason, MoveDecision, MoveMotive, MoveObstacle, MoveSource, ReturnTarget, TargetOffer,
+};
+use super::passed_over::PickedOwner;
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
+use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::choice::stuck::stranded::RouteState;
-use crate::decide::choice::stuck::turns::StrandedTimers;
-use crate::ledger::{Cause, Reason};
+use crate::decide::choice::stuck::turns::StrandedRouteTimers;
+use crate::ledger::{SwitchoverCause, SwitchoverReason};
 use vipd_model::{Name, Time};
 
 /// What the owner has observed since it claimed the VIP.
-pub(crate) struct OwnerState<'a> {
+pub(crate) struct OwnerObservations<'a> {
     /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
-    pub stranded: &'a StrandedTimers,
-    pub fit_since: &'a FitSince,
+    pub stranded_timers: &'a StrandedRouteTimers,
+    pub return_timers: &'a ReturnTimers,
 }
 
 /// For each member to which the VIP might return, since when nothing has spoken against that. The times begin with the claim.
 #[derive(Debug, Default)]
-pub(crate) struct FitSince(BTreeMap<Name, Time>);
+pub(crate) struct ReturnTimers(BTreeMap<Name, Time>);
 
-impl FitSince {
-    pub(crate) fn follow(&mut self, facts: &Facts<'_>) {
+impl ReturnTimers {
+    pub(crate) fn update(&mut self, facts: &PlacementFacts<'_>) {
         let fit = facts.members.others.iter().filter(|member| facts.is_fit_for_return(member));
         let since = |name: &Name| self.0.get(name).copied().unwrap_or(facts.now);
         self.0 = fit.map(|member| (member.name().clone(), since(member.name()))).collect();
@@ -37,9 +39,9 @@ impl FitSince {
 
 /// A move that is delayed, because its target has not been healthy for long enough.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Waits {
+pub struct DelayedMove {
     pub to: Name,
-    pub left: Duration,
+    pub remaining: Duration,
     pub reason: String,
 }
 
@@ -47,60 +49,69 @@ pub struct Waits {
 #[derive(Debug)]
 pub(crate) struct HandoverPlan {
     pub target: Successor,
-    pub reason: Reason,
+    pub reason: SwitchoverReason,
 }
 
 /// The target of a handover, and the conditions that it must still meet when the transfer is triggered.
 #[derive(Debug)]
 pub(crate) struct Successor {
     pub name: Name,
-    pub filter: TargetFilter,
-    pub departure: Departure,
+    pub filter: SuccessorFilter,
+    pub departure: DepartureKind,
     /// One sentence for each other member.
     pub passed_over: Vec<String>,
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Returns the handover that the owner should start now, if any. A turn comes before a move whose clients are served.
-    pub(crate) fn due_handover(&self, state: &OwnerState<'_>) -> Option<HandoverPlan> {
+    pub(crate) fn due_handover(&self, state: &OwnerObservations<'_>) -> Option<HandoverPlan> {
         if self.waits_for_other_checks() {
             return None;
         }
         let decision = self.decide_as_owner(state);
-        let Decision::Move { motive, .. } = decision else { return self.next_turn(state) };
-        let can_wait = matches!(motive, Motive::Notice | Motive::Loss | Motive::Return);
+        let MoveDecision::Move { motive, .. } = decision else { return self.next_turn(state) };
+        let can_wait =
+            matches!(motive, MoveMotive::HostNotice | MoveMotive::ServiceLoss | MoveMotive::Return);
         let turn = if can_wait { self.next_turn(state) } else { None };
         // A planned departure would be called off for a mere difference.
-        let departure = if motive == Motive::Loss { Departure::Forced } else { Departure::Planned };
-        let filter = TargetFilter::Assignee;
-        let Pick { name, passed_over } = self.pick_among_all(&decision, &filter).ok()?;
+        let departure =
+            if motive == MoveMotive::ServiceLoss { DepartureKind::Forced } else { DepartureKind::Planned };
+        let filter = SuccessorFilter::ServingOwner;
+        let PickedOwner { name, passed_over } = self.pick_among_all(&decision, &filter).ok()?;
         let reason = self.why_vip_leaves(motive, &name);
         turn.or(Some(HandoverPlan { target: Successor { name, filter, departure, passed_over }, reason }))
     }
 
     /// Returns the move for which the owner is waiting, if any.
-    pub(crate) fn waiting_move(&self, state: &OwnerState<'_>) -> Option<Waits> {
-        let Decision::Wait { to, motive, left, .. } = self.decide_as_owner(state) else { return None };
-        Some(Waits { to: to.name.clone(), left, reason: self.why_vip_leaves(motive, to.name).text })
+    pub(crate) fn delayed_move(&self, state: &OwnerObservations<'_>) -> Option<DelayedMove> {
+        let MoveDecision::Wait { to, motive, remaining: left, .. } = self.decide_as_owner(state) else {
+            return None;
+        };
+        Some(DelayedMove {
+            to: to.name.clone(),
+            remaining: left,
+            reason: self.why_vip_leaves(motive, to.name).text,
+        })
     }
 
-    pub(crate) fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
-        let source = Source { keep: self.why_owner_keeps(state), ..self.local_source() };
-        let mut offers = self.offers(&TargetFilter::Assignee);
+    pub(crate) fn decide_as_owner(&self, state: &OwnerObservations<'_>) -> MoveDecision<'_> {
+        let source = MoveSource { keep_reason: self.why_owner_keeps(state), ..self.local_source() };
+        let mut offers = self.offers(&SuccessorFilter::ServingOwner);
         for offer in offers.iter_mut().filter(|offer| self.may_return_to(offer)) {
-            offer.home = self.home(offer, state);
+            offer.return_target = self.return_target(offer, state);
             offer.regain_wait = self.regain_with_vip(offer.name).map(|(wait, _)| wait);
         }
         self.choose_owner(&source, &offers)
     }
 
-    fn why_owner_keeps(&self, state: &OwnerState<'_>) -> Option<Keep> {
+    fn why_owner_keeps(&self, state: &OwnerObservations<'_>) -> Option<KeepClientsReason> {
         if self.is_paused() {
-            Some(Keep::Paused)
+            Some(KeepClientsReason::Paused)
         } else if self.waits_for_other_checks() {
-            Some(Keep::InDoubt)
+            Some(KeepClientsReason::FailureInDoubt)
         } else {
-            (self.local.ineligible.is_none() && self.is_calling_for_others(state)).then_some(Keep::Calling)
+            (self.local.ineligible.is_none() && self.is_moving_routes_for_others(state))
+                .then_some(KeepClientsReason::MovingRoutesForOthers)
         }
     }
 
@@ -112,30 +123,31 @@ impl Facts<'_> {
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
     /// turn only to make those EC2 calls, and a route that it may change is still unconfirmed.
-    fn is_calling_for_others(&self, state: &OwnerState<'_>) -> bool {
-        let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
+    fn is_moving_routes_for_others(&self, state: &OwnerObservations<'_>) -> bool {
+        let has_turn =
+            self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(SwitchoverCause::Unserved));
         let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
         let is_unfinished = unconfirmed.any(|resource| !self.members.local.is_denied(resource));
-        has_turn && is_unfinished && self.only_calls(&state.routes)
+        has_turn && is_unfinished && self.needs_only_ec2_calls(&state.routes)
     }
 
     /// The VIP returns only after the last move has finished.
-    fn may_return_to(&self, offer: &Offer<'_>) -> bool {
+    fn may_return_to(&self, offer: &TargetOffer<'_>) -> bool {
         let is_move_done = self.ledger.claim.as_ref().is_some_and(|claim| claim.done);
         let is_sound = self.members.get(offer.name).is_some_and(is_sound);
-        !self.is_paused() && is_move_done && offer.obstacle != Obstacle::Barred && is_sound
+        !self.is_paused() && is_move_done && offer.obstacle != MoveObstacle::Barred && is_sound
     }
 
     /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
     /// Elastic IPs.
-    fn home(&self, offer: &Offer<'_>, state: &OwnerState<'_>) -> Option<Home> {
+    fn return_target(&self, offer: &TargetOffer<'_>, state: &OwnerObservations<'_>) -> Option<ReturnTarget> {
         let priority = match self.higher_priority(offer.name) {
             Some(priority) => priority,
             None if self.has_kept_elastic_ips(offer.name) => 0,
             None => return None,
         };
-        let fit_for = state.fit_since.0.get(offer.name).map(|since| self.now.since(*since));
-        Some(Home {
+        let fit_for = state.return_timers.0.get(offer.name).map(|since| self.now.since(*since));
+        Some(ReturnTarget {
             priority,
             wait: self.return_wait(offer.name).saturating_sub(fit_for.unwrap_or_default()),
         })
@@ -148,16 +160,20 @@ impl Facts<'_> {
         if !may_be_home || !is_sound(member) {
             return false;
         }
-        let home = Some(Home { priority: 0, wait: Duration::ZERO });
-        let offer = Offer { home, ..self.offer(member, &TargetFilter::Assignee) };
+        let home = Some(ReturnTarget { priority: 0, wait: Duration::ZERO });
+        let offer = TargetOffer { return_target: home, ..self.offer(member, &SuccessorFilter::ServingOwner) };
         member.is_drained
-            || self.choose_owner(&Source::serving(Service::Healthy), &[offer]).moves_to().is_some()
+            || self
+                .choose_owner(&MoveSource::with_grade(ServiceGrade::Healthy), &[offer])
+                .immediate_target()
+                .is_some()
     }
 
     /// Returns the priority of `name`, if that is a reason for a failback.
     pub(super) fn higher_priority(&self, name: &Name) -> Option<u32> {
-        let theirs = self.members.get(name)?.agreed.priority;
-        (self.settings.tunable.failback && theirs > self.members.local.agreed.priority).then_some(theirs)
+        let theirs = self.members.get(name)?.membership.priority;
+        (self.settings.reloadable.failback && theirs > self.members.local.membership.priority)
+            .then_some(theirs)
     }
 
     /// Returns true if the Elastic IPs stayed on `name` when the local member became the owner, and no route is moving.
@@ -171,6 +187,6 @@ impl Facts<'_> {
 fn is_sound(member: &MemberState<'_>) -> bool {
     member.is_present()
         && !member.is_stopping()
-        && member.service() == Service::Healthy
-        && member.disk().is_none()
+        && member.grade() == ServiceGrade::Healthy
+        && member.disk_problem().is_none()
 }

@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
-use super::choose::{Home, Keep, Obstacle, Offer, Source, choose};
-use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::drawbacks::{Drawback, Drawbacks};
-use crate::decide::choice::evidence::members::{Departure, MemberState};
-use crate::decide::choice::evidence::service::Service;
-use crate::decide::choice::evidence::standing::{Standing, StandingRecord, Standings};
+use super::choose::{KeepClientsReason, MoveObstacle, MoveSource, ReturnTarget, TargetOffer, choose};
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::evidence::drawbacks::{MemberDrawbacks, TargetDrawback};
+use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
+use crate::decide::choice::evidence::service::ServiceGrade;
+use crate::decide::choice::evidence::standing::{MemberStanding, MemberStandings, StandingRecord};
 use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Name, NoticeUrgency};
+use vipd_model::{HostNoticeUrgency, Name};
 
 /// The facts about a member that affect the assignment. The waits are rounded up to whole seconds, because the owner
 /// reviews the assignment whenever one of these facts changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PossibleAssignee {
     pub name: Name,
-    pub standing: Standing,
+    pub standing: MemberStanding,
     /// What its own clients get.
-    pub service: Service,
-    pub departure: Option<Departure>,
-    pub drawbacks: Drawbacks,
-    pub notice: NoticeUrgency,
-    pub keep: Option<Keep>,
+    pub grade: ServiceGrade,
+    pub departure: Option<DepartureKind>,
+    pub drawbacks: MemberDrawbacks,
+    pub notice: HostNoticeUrgency,
+    pub keep_reason: Option<KeepClientsReason>,
     /// The rest of its waiting time, if the member has just failed.
-    pub hold: Duration,
+    pub hold_left: Duration,
     /// How much longer the member has to serve before resources return to it. `None` if they do not return at present.
     pub return_wait: Option<Duration>,
     /// True if both its vipd and its HAProxy have been silent within `policy.min_hold_s`.
@@ -38,76 +38,88 @@ impl PossibleAssignee {
         Self {
             name: name.clone(),
             standing: record.standing,
-            service: record.service,
+            grade: record.grade,
             departure: record.departure,
             drawbacks: record.drawbacks.clone(),
-            notice: NoticeUrgency::Stays,
-            keep: (record.standing == Standing::InDoubt).then_some(Keep::InDoubt),
-            hold: Duration::ZERO,
+            notice: HostNoticeUrgency::Stays,
+            keep_reason: (record.standing == MemberStanding::InDoubt)
+                .then_some(KeepClientsReason::FailureInDoubt),
+            hold_left: Duration::ZERO,
             return_wait: None,
             has_stalled: false,
         }
     }
 
     /// Describes `assignee` as the member that has the clients. Without an assignee, they get nothing.
-    pub(crate) fn source(assignee: Option<&Self>) -> Source {
-        let Some(&Self { service, departure, notice, keep, .. }) = assignee else {
-            return Source::serving(Service::Down);
+    pub(crate) fn source(assignee: Option<&Self>) -> MoveSource {
+        let Some(&Self { grade: service, departure, notice, keep_reason: keep, .. }) = assignee else {
+            return MoveSource::with_grade(ServiceGrade::Down);
         };
-        Source { departure, notice, keep, obstacle: obstacle_of(service), service }
+        MoveSource { departure, notice, keep_reason: keep, obstacle: obstacle_of(service), grade: service }
     }
 
     /// What the clients of `assignee` would get from this member.
-    pub(crate) fn offer_to(&self, assignee: Option<&Self>) -> Offer<'_> {
-        let drawback =
-            assignee.map_or(Drawback::None, |assignee| self.drawbacks.compared_with(&assignee.drawbacks));
-        Offer {
+    pub(crate) fn offer_to(&self, assignee: Option<&Self>) -> TargetOffer<'_> {
+        let drawback = assignee
+            .map_or(TargetDrawback::None, |assignee| self.drawbacks.compared_with(&assignee.drawbacks));
+        TargetOffer {
             name: &self.name,
-            obstacle: if self.standing.takes() { obstacle_of(self.service) } else { Obstacle::Barred },
-            service: self.service,
+            obstacle: if self.standing.is_assignable() {
+                obstacle_of(self.grade)
+            } else {
+                MoveObstacle::Barred
+            },
+            grade: self.grade,
             drawback,
-            is_denied: false,
+            lacks_permission: false,
             notice: self.notice,
-            hold: self.hold,
-            home: None,
+            hold_left: self.hold_left,
+            return_target: None,
             regain_wait: None,
         }
     }
 
     /// Like [`Self::offer_to`], for clients that belong on this member.
-    pub(crate) fn return_offer_to(&self, assignee: Option<&Self>) -> Option<Offer<'_>> {
-        Some(Offer { home: Some(Home { priority: 0, wait: self.return_wait? }), ..self.offer_to(assignee) })
+    pub(crate) fn return_offer_to(&self, assignee: Option<&Self>) -> Option<TargetOffer<'_>> {
+        Some(TargetOffer {
+            return_target: Some(ReturnTarget { priority: 0, wait: self.return_wait? }),
+            ..self.offer_to(assignee)
+        })
     }
 }
 
 /// A member without HAProxy must not outrank a working member that is itself only a last resort.
-fn obstacle_of(service: Service) -> Obstacle {
-    if service == Service::Absent { Obstacle::LastResort } else { Obstacle::None }
+fn obstacle_of(service: ServiceGrade) -> MoveObstacle {
+    if service == ServiceGrade::Absent { MoveObstacle::LastResort } else { MoveObstacle::None }
 }
 
-impl Standings {
+impl MemberStandings {
     /// Returns true if `target` is a better place than `assignee` for new connections, because `assignee` fails or departs.
-    pub(crate) fn gives_way(&self, assignee: &Name, target: &Name) -> bool {
+    pub(crate) fn should_yield(&self, assignee: &Name, target: &Name) -> bool {
         let possible = |name| Some(PossibleAssignee::of(name, self.get(name)?));
         let (assignee, Some(target)) = (possible(assignee), possible(target)) else { return false };
         let source = PossibleAssignee::source(assignee.as_ref());
-        choose(&source, &[target.offer_to(assignee.as_ref())], |_| ()).moves_to().is_some()
+        choose(&source, &[target.offer_to(assignee.as_ref())], |_| ()).immediate_target().is_some()
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     pub(super) fn possible_assignee(&self, name: &Name, record: &StandingRecord) -> PossibleAssignee {
         let whole_seconds =
             |wait: Duration| Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
-        let wait = self.wait_left(name, record).map(whole_seconds);
+        let wait = self.return_wait_left(name, record).map(whole_seconds);
         let assignee = PossibleAssignee::of(name, record);
         let is_paused = self.is_paused() && record.stays_in_pause();
         PossibleAssignee {
             notice: self.members.get(name).map_or_default(MemberState::notice_urgency),
-            keep: is_paused.then_some(Keep::Paused).or(assignee.keep),
-            hold: if record.has_failed { wait.unwrap_or(self.return_wait(name)) } else { Duration::ZERO },
+            keep_reason: is_paused.then_some(KeepClientsReason::Paused).or(assignee.keep_reason),
+            hold_left: if record.has_failed {
+                wait.unwrap_or(self.return_wait(name))
+            } else {
+                Duration::ZERO
+            },
             return_wait: if self.is_paused() { None } else { wait },
-            has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
+            has_stalled: record.has_stalled(self.now, self.settings.reloadable.min_hold),
             ..assignee
         }
     }
@@ -124,7 +136,7 @@ impl Facts<'_> {
         // A host that swaps stalls too often to be taken for a paused one, however short each stall is.
         let has_grace = member.may_be_paused() && !record.keeps_falling_silent(self.now);
         match record.lost_since {
-            Some(since) if has_grace && self.now.since(since) < record.grace.left(self.now) => true,
+            Some(since) if has_grace && self.now.since(since) < record.grace.remaining(self.now) => true,
             Some(since) => self.members.seems_to_answer(name) && self.now.since(since) < UNATTENDED_LIMIT,
             None if member.is_stopping() => answers,
             None => {

@@ -1,10 +1,10 @@
 //! Determines whether the clients of each route are served, as far as the owner can tell. A route is *stranded* if it
 //! does not lead to a serving member.
 
-use crate::decide::choice::Facts;
+use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::members::MemberState;
-use crate::decide::choice::evidence::service::Service;
-use vipd_model::route::Explanation;
+use crate::decide::choice::evidence::service::ServiceGrade;
+use vipd_model::route::ErrorExplanation;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -12,7 +12,7 @@ pub(crate) struct RouteState<'a> {
     pub route: RouteKey,
     /// The member that the route should lead to.
     pub assignee: &'a Name,
-    pub target: Target<'a>,
+    pub target: RouteTarget<'a>,
     /// True if the route has no assigned assignee, and so should lead to whichever member is the owner.
     pub follows_owner: bool,
     /// True if the route has never been seen to exist, so that no client has depended on it yet.
@@ -27,16 +27,16 @@ pub(crate) struct RouteState<'a> {
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
     /// Why the last swap failed.
-    pub swap_error: Option<&'a Explanation>,
-    pub read_error: Option<&'a Explanation>,
+    pub swap_error: Option<&'a ErrorExplanation>,
+    pub read_error: Option<&'a ErrorExplanation>,
 }
 
 /// Where a route leads.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Target<'a> {
+pub(crate) enum RouteTarget<'a> {
     Member(&'a Name),
     /// The route does not lead to a member. It points at a foreign interface, is a black hole, or does not exist.
-    Outside,
+    NoMember,
     /// The route has not been read since this owner's claim, so it may lead to any of these former assignees.
     OneOf(Vec<&'a Name>),
 }
@@ -44,21 +44,21 @@ pub(crate) enum Target<'a> {
 impl RouteState<'_> {
     /// Returns true if the route already leads to `assignee`, in which case a swap would not help.
     pub(crate) fn is_at_assignee(&self) -> bool {
-        self.target == Target::Member(self.assignee)
+        self.target == RouteTarget::Member(self.assignee)
     }
 
     /// Returns true if the route would need no swap if `member` became the owner.
     pub(crate) fn is_right_for_owner(&self, member: &Name) -> bool {
-        self.follows_owner && self.target == Target::Member(member)
+        self.follows_owner && self.target == RouteTarget::Member(member)
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Returns true if the route does not lead to a serving member.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
         let is_left_to_assignment =
             self.is_with_other_assignee(state) && !self.lacks_replacement(state.assignee);
-        !is_left_to_assignment && !self.service_behind(state).is_up()
+        !is_left_to_assignment && !self.grade_behind(state).is_up()
     }
 
     /// Returns true if the route is assigned to another member and already leads there. Detecting a failure of that
@@ -70,51 +70,55 @@ impl Facts<'_> {
     /// Returns true if we can reach `assignee`, but cannot reach any member that could replace it. The only remedy is to
     /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
     fn lacks_replacement(&self, assignee: &Name) -> bool {
-        let could_serve = |member: &MemberState<'_>| member.may_get_clients() && member.service().is_up();
+        let could_serve = |member: &MemberState<'_>| member.may_get_clients() && member.grade().is_up();
         self.members.get(assignee).is_some_and(MemberState::is_present)
             && !self.members.iter().any(could_serve)
     }
 
-    pub(super) fn service_behind(&self, state: &RouteState<'_>) -> Service {
-        let service = |name: &Name| self.service_of(name, state.route.vip(), state.is_address_here);
+    pub(super) fn grade_behind(&self, state: &RouteState<'_>) -> ServiceGrade {
+        let service = |name: &Name| self.grade_of(name, state.route.vip(), state.is_address_here);
         match &state.target {
-            Target::Member(name) => service(name),
-            Target::Outside => Service::Down,
+            RouteTarget::Member(name) => service(name),
+            RouteTarget::NoMember => ServiceGrade::Down,
             // The route may lead to any of these members, so assume the worst service among them.
-            Target::OneOf(names) => names.iter().map(|name| service(name)).max().unwrap_or(Service::Down),
+            RouteTarget::OneOf(names) => {
+                names.iter().map(|name| service(name)).max().unwrap_or(ServiceGrade::Down)
+            }
         }
     }
 
     /// Returns how well `name` serves the clients of `vip`. For the local member, we know exactly which VIPs are on the
     /// interface. Other members report only which VIPs their kernel rejects, and whether they have all the rest.
-    fn service_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Service {
+    fn grade_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> ServiceGrade {
         match self.members.get(name) {
-            Some(member) if member.is_me && is_address_here => self.service_of_checks(),
-            Some(member) if !member.is_me => member.serves(vip),
-            Some(_) | None => Service::Down,
+            Some(member) if member.is_me && is_address_here => self.grade_of_checks(),
+            Some(member) if !member.is_me => member.grade_for(vip),
+            Some(_) | None => ServiceGrade::Down,
         }
     }
 
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
-    pub(crate) fn service_of_checks(&self) -> Service {
+    pub(crate) fn grade_of_checks(&self) -> ServiceGrade {
         let is_out = self.members.local.ineligibility().is_some() || self.members.local.has_closed_port();
-        if is_out { Service::Down } else { Service::of_health(self.local.health) }
+        if is_out { ServiceGrade::Down } else { ServiceGrade::of_health(self.local.health) }
     }
 
     /// Returns true if a stranded route still works, because its target host forwards the packets to a serving member.
     pub(super) fn is_forwarded(&self, state: &RouteState<'_>) -> bool {
-        let forwards = |name: &Name| self.members.get(name).is_some_and(|member| member.forwards);
+        let forwards = |name: &Name| self.members.get(name).is_some_and(|member| member.is_forwarding);
         match &state.target {
             _ if state.route.is_elastic() => false,
-            Target::Member(name) if *name == self.me() => self.ledger.assignment.is_zonal && forwards(name),
-            Target::Member(name) => forwards(name),
+            RouteTarget::Member(name) if *name == self.me() => {
+                self.ledger.assignment.is_zonal && forwards(name)
+            }
+            RouteTarget::Member(name) => forwards(name),
             // The route has not been read yet and may lead to any of these members, so require all of them to be
             // forwarding.
-            Target::OneOf(names) => {
+            RouteTarget::OneOf(names) => {
                 let mut others = names.iter().filter(|name| **name != state.assignee).peekable();
                 others.peek().is_some() && others.all(|name| forwards(name))
             }
-            Target::Outside => false,
+            RouteTarget::NoMember => false,
         }
     }
 }

@@ -12,56 +12,65 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::stranded::{RouteState, Target};
-use crate::decide::choice::Facts;
-use crate::decide::choice::eligible::objections::TargetFilter;
-use crate::decide::choice::evidence::members::{Departure, MemberState};
-use crate::decide::choice::evidence::service::Service;
-use crate::decide::choice::place::owner::{HandoverPlan, OwnerState, Successor};
-use crate::decide::choice::place::passed_over::Pick;
+use super::stranded::{RouteState, RouteTarget};
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
+use crate::decide::choice::evidence::service::ServiceGrade;
+use crate::decide::choice::place::owner::{HandoverPlan, OwnerObservations, Successor};
+use crate::decide::choice::place::passed_over::PickedOwner;
 use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
-use crate::ledger::{Cause, Reason};
+use crate::ledger::{SwitchoverCause, SwitchoverReason};
 use vipd_model::{Name, RouteKey, Time};
 
 /// An outage, as the owner sees it.
-struct Outage<'a> {
+struct RouteOutage<'a> {
     stranded: Vec<&'a RouteState<'a>>,
     /// The routes that follow the owner and still work, either directly or through forwarding.
     working: Vec<&'a RouteState<'a>>,
     /// True if the next owner would only make the EC2 calls. No route would lead to it, so it need not be able to serve
     /// clients.
-    only_calls: bool,
+    needs_only_ec2_calls: bool,
 }
 
-impl Outage<'_> {
+impl RouteOutage<'_> {
     fn is_partial(&self) -> bool {
         !self.working.is_empty()
     }
 
     /// Returns true if a turn for `member` would move a route that still works.
     fn moves_working_route(&self, member: &Name) -> bool {
-        self.working.iter().any(|state| state.target != Target::Member(member))
+        self.working.iter().any(|state| state.target != RouteTarget::Member(member))
     }
 
-    fn filter(&self) -> TargetFilter {
-        if self.only_calls { TargetFilter::Caller } else { TargetFilter::Turn }
+    fn filter(&self) -> SuccessorFilter {
+        if self.needs_only_ec2_calls { SuccessorFilter::Ec2Caller } else { SuccessorFilter::Turn }
     }
 }
 
 /// A turn has compared its target with the owner route by route, so the handover need not compare them again.
-fn turn(Pick { name, passed_over }: Pick, filter: TargetFilter, reason: Reason) -> HandoverPlan {
-    HandoverPlan { target: Successor { name, filter, departure: Departure::Forced, passed_over }, reason }
+fn handover_for_turn(
+    PickedOwner { name, passed_over }: PickedOwner,
+    filter: SuccessorFilter,
+    reason: SwitchoverReason,
+) -> HandoverPlan {
+    HandoverPlan { target: Successor { name, filter, departure: DepartureKind::Forced, passed_over }, reason }
 }
 
 /// The time at which each route became stranded.
 #[derive(Debug, Default)]
-pub(crate) struct StrandedTimers(BTreeMap<RouteKey, Time>);
+pub(crate) struct StrandedRouteTimers(BTreeMap<RouteKey, Time>);
 
-impl StrandedTimers {
+impl StrandedRouteTimers {
     /// Starts a timer for each newly stranded route, and drops the timers of routes that are no longer stranded.
     /// `is_advancing` is true while a long move is still making progress. During that time, routes that need a swap get
     /// no timer, because the owner cannot retry a failed swap until it has tried all the others.
-    pub(crate) fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
+    pub(crate) fn update(
+        &mut self,
+        facts: &PlacementFacts<'_>,
+        routes: &[RouteState<'_>],
+        is_advancing: bool,
+    ) {
         let running = std::mem::take(&mut self.0);
         let stranded = facts.outage(routes).stranded.into_iter();
         for RouteState { route, .. } in stranded.filter(|state| !is_advancing || state.is_at_assignee()) {
@@ -69,28 +78,29 @@ impl StrandedTimers {
         }
     }
 
-    fn has_run(&self, route: &RouteKey, now: Time, limit: Duration) -> bool {
+    fn has_expired(&self, route: &RouteKey, now: Time, limit: Duration) -> bool {
         self.0.get(route).is_some_and(|since| now.since(*since) >= limit)
     }
 }
 
-impl Facts<'_> {
+impl PlacementFacts<'_> {
     /// Whether the ledger and the owner's report show that all clients are served.
     pub(crate) fn are_all_served(&self) -> bool {
-        let serves = |owner| self.members.get(owner).is_none_or(|owner| owner.service() <= Service::Unknown);
+        let serves =
+            |owner| self.members.get(owner).is_none_or(|owner| owner.grade() <= ServiceGrade::Unknown);
         !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
-    pub(crate) fn next_turn(&self, owner: &OwnerState<'_>) -> Option<HandoverPlan> {
+    pub(crate) fn next_turn(&self, owner: &OwnerObservations<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&owner.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
-            let has_lasted = |patience| owner.stranded.has_run(&state.route, self.now, patience);
+            let has_lasted = |patience| owner.stranded_timers.has_expired(&state.route, self.now, patience);
             let is_due = if state.may_be_right {
                 has_lasted(READ_LAG)
             } else {
-                has_lasted(STRANDED_LIMIT) || self.has_abler(state)
+                has_lasted(STRANDED_LIMIT) || self.has_abler_member(state)
             };
             !state.needs_read && is_due
         });
@@ -107,25 +117,26 @@ impl Facts<'_> {
             let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to.name));
             let needs_swap = outage.stranded.iter().find(|state| !state.is_at_assignee());
             let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to.name);
-            return Some(turn(to, outage.filter(), reason));
+            return Some(handover_for_turn(to, outage.filter(), reason));
         }
         if !is_worth_a_detour {
             return None;
         }
-        let to = self.detour(&outage)?;
+        let to = self.pick_intermediary(&outage)?;
         let why = format!("it has lost touch with a healthy member, and {} has not", to.name);
-        Some(turn(to, TargetFilter::Voter, Cause::Unserved.reason(self.me(), &why)))
+        Some(handover_for_turn(to, SuccessorFilter::Voter, SwitchoverCause::Unserved.reason(self.me(), &why)))
     }
 
     /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
     /// unfinished move, because a pause must not freeze a move halfway.
-    fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> Outage<'a> {
+    fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> RouteOutage<'a> {
         // If forwarding keeps a route working, failed reads and throttled swaps are no reason for a turn. The other members
         // probably have the same trouble with EC2.
         let can_wait = |state: &RouteState<'_>| {
             self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)
         };
-        let needs_turn = |state| (self.is_stranded(state) && !can_wait(state)) || self.has_abler(state);
+        let needs_turn =
+            |state| (self.is_stranded(state) && !can_wait(state)) || self.has_abler_member(state);
         let mut stranded: Vec<_> = routes.iter().filter(|state| needs_turn(*state)).collect();
         if self.is_paused() {
             let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
@@ -133,17 +144,17 @@ impl Facts<'_> {
         }
         let works = |state: &&RouteState<'_>| !self.is_stranded(state) || self.is_forwarded(state);
         let working = routes.iter().filter(works).filter(|state| state.follows_owner).collect();
-        Outage { stranded, working, only_calls: self.only_calls(routes) }
+        RouteOutage { stranded, working, needs_only_ec2_calls: self.needs_only_ec2_calls(routes) }
     }
 
-    fn has_abler(&self, state: &RouteState<'_>) -> bool {
+    fn has_abler_member(&self, state: &RouteState<'_>) -> bool {
         self.members.healthy().any(|member| self.is_abler(member, state))
     }
 
     /// Returns true if the route needs a change that we cannot make, and EC2's answers to `member` show that it can. That is
     /// worth a turn even while the route's clients are served, because their member may be about to go.
     fn is_abler(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
-        !state.is_at_assignee() && self.has_proof(member, state) && !self.is_denied_more(member)
+        !state.is_at_assignee() && self.has_proof(member, state) && !self.lacks_our_permission(member)
     }
 
     /// Returns true if `member` has succeeded between two of our failures. Otherwise the trouble may be one that all members
@@ -167,21 +178,23 @@ impl Facts<'_> {
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
     /// That is the case if the routing is zonal and every route has an assigned assignee.
-    pub(crate) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
+    pub(crate) fn needs_only_ec2_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 
     /// Returns a member that could restore a stranded route, and would harm no client that is still served. A member to which
     /// such a route leads comes first, and then the one with the fewest strikes.
-    fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Pick> {
-        self.best_by(&outage.filter(), |member| {
+    fn next_in_turn(&self, outage: &RouteOutage<'_>) -> Option<PickedOwner> {
+        self.pick_best_by(&outage.filter(), |member| {
             let name = member.name();
-            let would_harm = outage.is_partial() && !self.service().is_matched_by(self.prospect(member));
+            let would_harm =
+                outage.is_partial() && !self.local_grade().is_matched_by(self.prospective_grade(member));
             let is_worth_it = |state: &RouteState<'_>| {
                 !outage.moves_working_route(name) || self.justifies_move(member, state)
             };
-            let would_help = (outage.stranded.iter())
-                .any(|state| self.could_restore(member, state, outage.only_calls) && is_worth_it(state));
+            let would_help = (outage.stranded.iter()).any(|state| {
+                self.could_restore(member, state, outage.needs_only_ec2_calls) && is_worth_it(state)
+            });
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
             let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
@@ -221,20 +234,19 @@ impl Facts<'_> {
         let is_refused = state.route.vip().is_some_and(|vip| member.refuses(vip));
         // A member to which the route already leads only lacks the address, for example after a reboot.
         let has_route = state.is_right_for_owner(member.name());
-        let is_better =
-            self.service_behind(state).gives_way_to(member.service()) || self.is_abler(member, state);
+        let is_better = self.grade_behind(state).yields_to(member.grade()) || self.is_abler(member, state);
         is_better && !is_refused && (may_swap || has_route)
     }
 
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an
     /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
     /// itself must not own the VIP.
-    fn detour(&self, outage: &Outage<'_>) -> Option<Pick> {
+    fn pick_intermediary(&self, outage: &RouteOutage<'_>) -> Option<PickedOwner> {
         let is_beyond_reach = |name: &Name| {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
         };
-        self.best_by(&TargetFilter::Voter, |member| {
-            if !member.hears().any(is_beyond_reach) {
+        self.pick_best_by(&SuccessorFilter::Voter, |member| {
+            if !member.healthy_peers().any(is_beyond_reach) {
                 Err("does not reach that member either")
             } else if !self.may_have_turn(member.name(), outage.is_partial()) {
                 Err("has failed lately")
@@ -246,7 +258,7 @@ impl Facts<'_> {
 
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs
     /// a swap, the cause must be `Unserved`, because that tells the target to claim even if others look better.
-    fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> Reason {
+    fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> SwitchoverReason {
         let (me, table) = (self.me(), &state.route.resource());
         if state.is_at_assignee() {
             return self.why_not_serving();
@@ -258,7 +270,7 @@ impl Facts<'_> {
         };
         if state.is_right_for_owner(to) {
             let why = format!("{route} still leads to {to}");
-            return Cause::Unserved.reason(me, &why);
+            return SwitchoverCause::Unserved.reason(me, &why);
         }
         let denial = if self.members.local.is_denied(table) { self.local.permissions.denial() } else { None };
         let why = match (denial.or_else(|| state.swap_error.map(ToString::to_string)), state.read_error) {
@@ -269,6 +281,6 @@ impl Facts<'_> {
             }
             (None, None) => format!("{route} has not been changed in time"),
         };
-        Cause::Unserved.reason(me, &why)
+        SwitchoverCause::Unserved.reason(me, &why)
     }
 }

@@ -2,39 +2,39 @@
 
 use std::collections::BTreeSet;
 
-use super::Owning;
-use crate::decide::swaps::plan::Fix;
-use crate::decide::swaps::record::{CONTENDED_FROM, RouteRecord};
-use crate::decide::{Effect, Engine, Notice, Now};
+use super::OwningStage;
+use crate::decide::swaps::plan::RouteFix;
+use crate::decide::swaps::record::{CONTENTION_THRESHOLD, RouteRecord};
+use crate::decide::{Effect, Engine, LogNotice, StepTime};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{Explanation, ROUTES_MAX, Swap, create_command};
-use vipd_model::{Observed, RouteKey, Time};
+use vipd_model::route::{ErrorExplanation, ROUTES_MAX, RouteSwap, create_command};
+use vipd_model::{ObservedRoute, RouteKey, Time};
 
 impl Engine {
     /// Compares the result of a read with the desired routes, and proposes swaps for the routes that differ. `asked` is
     /// when the read started.
     pub(in crate::decide) fn correct_routes(
         &mut self,
-        now: Now,
+        now: StepTime,
         asked: Time,
-        o: &mut Owning,
-        fixes: Vec<(RouteKey, Fix)>,
+        o: &mut OwningStage,
+        fixes: Vec<(RouteKey, RouteFix)>,
         all_right: bool,
         out: &mut Vec<Effect>,
     ) {
-        let needs_swap = |(route, fix): &&(RouteKey, Fix)| match fix {
-            Fix::Swap(_) | Fix::Undecided => true,
-            Fix::None => {
+        let needs_swap = |(route, fix): &&(RouteKey, RouteFix)| match fix {
+            RouteFix::Swap(_) | RouteFix::Undecided => true,
+            RouteFix::None => {
                 o.swaps.record(route).outdates_read(asked) || o.swaps.distrusts_read_of(route, now.time)
             }
-            Fix::Missing => false,
+            RouteFix::NeedsOperator => false,
         };
         let open: BTreeSet<&RouteKey> = fixes.iter().filter(needs_swap).map(|(route, _)| route).collect();
-        o.swaps.keep_open(&open);
+        o.swaps.close_all_except(&open);
         o.has_to_correct = o.swaps.is_busy() || !open.is_empty();
         o.in_sync = all_right && !o.has_to_correct;
-        if o.in_sync && o.move_times.verified.is_none() {
-            o.move_times.verified = Some(now.time);
+        if o.in_sync && o.move_times.verified_at.is_none() {
+            o.move_times.verified_at = Some(now.time);
         }
         // Do not repair routes without a lease. Another member may own the VIP by now, and the routes should then lead
         // to it.
@@ -43,32 +43,32 @@ impl Engine {
         let mut swaps = Vec::new();
         for (route, fix) in fixes {
             if route.is_elastic()
-                && matches!(fix, Fix::Swap(_))
+                && matches!(fix, RouteFix::Swap(_))
                 && !o.swaps.record(&route).outdates_read(asked)
             {
                 let shown = self.observed().and_then(|observed| observed.routes.get(&route));
                 o.swaps.record_mut(&route).on_misplaced(shown.cloned());
             }
             match fix {
-                Fix::None if o.swaps.distrusts_read_of(&route, now.time) => {}
-                Fix::None if o.swaps.record(&route).is_urgent() => {}
-                Fix::None => {
+                RouteFix::None if o.swaps.distrusts_read_of(&route, now.time) => {}
+                RouteFix::None if o.swaps.record(&route).is_urgent() => {}
+                RouteFix::None => {
                     self.routes.clear_error(&route);
                     o.swaps.record_mut(&route).on_read_right();
-                    if !o.refused.is_empty() {
-                        o.refused.clear(route.resource(), self.assignee_of(&route).clone());
+                    if !o.refused_targets.is_empty() {
+                        o.refused_targets.clear(route.resource(), self.assignee_of(&route).clone());
                     }
                 }
-                Fix::Missing => {
+                RouteFix::NeedsOperator => {
                     let explanation = self.how_to_correct(&route);
                     let words = explanation.to_string();
                     if self.routes.set_error(route.clone(), explanation) {
-                        out.push(Effect::Report(Notice::RouteMissing { route, words }));
+                        out.push(Effect::Notify(LogNotice::RouteMissing { route, words }));
                     }
                 }
                 // The assignment follows the Elastic IP instead.
-                Fix::Swap(_) if self.substitute_assignee(&route, o).is_some() => {}
-                Fix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
+                RouteFix::Swap(_) if self.substitute_assignee(&route, o).is_some() => {}
+                RouteFix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
                     o.swaps.record_mut(&route).on_read_wrong(asked);
                     if self.may_be_associated(now.time, &swap, o.swaps.record(&route)) {
                         continue;
@@ -77,51 +77,62 @@ impl Engine {
                         swaps.push(swap);
                     }
                     if o.swaps.record_mut(&route).count_change(now.time) {
-                        out.push(Effect::Report(Notice::Contended { route, times: CONTENDED_FROM }));
+                        out.push(Effect::Notify(LogNotice::RouteContended {
+                            route,
+                            times: CONTENTION_THRESHOLD,
+                        }));
                     }
                 }
-                Fix::Swap(_) | Fix::Undecided => {}
+                RouteFix::Swap(_) | RouteFix::Undecided => {}
             }
         }
         self.routes.set_contended(o.swaps.contended(now.time));
-        self.repair(now, o, swaps, out);
+        self.repair_routes(now, o, swaps, out);
     }
 
     /// Returns true if `swap` should be skipped because EC2 has recently accepted the same association. The read may
     /// just be stale, and AWS may bill each repeated association. However, returns false if the read shows the Elastic
     /// IP on neither its old target nor a serving member. In that case a delayed call has overwritten our association,
     /// so we must repeat it.
-    fn may_be_associated(&self, now: Time, swap: &Swap, record: &RouteRecord) -> bool {
+    fn may_be_associated(&self, now: Time, swap: &RouteSwap, record: &RouteRecord) -> bool {
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route));
         swap.route.is_elastic()
             && record.has_just_pointed_at(&swap.eni, now)
-            && (record.was_before(shown) || self.is_served_at(shown) || mutant::on(Mutant::LateAssociation))
+            && (record.is_previous_target(shown)
+                || self.is_served_at(shown)
+                || mutant::on(Mutant::LateAssociation))
             && !mutant::on(Mutant::AssociateAgain)
     }
 
     /// Returns true if an Elastic IP is associated with a serving member. `shown` is the association that was read from
     /// EC2.
-    pub(in crate::decide) fn is_served_at(&self, shown: Option<&Observed>) -> bool {
-        let Some(Observed::Active(Some(eni))) = shown else { return false };
+    pub(in crate::decide) fn is_served_at(&self, shown: Option<&ObservedRoute>) -> bool {
+        let Some(ObservedRoute::Active(Some(eni))) = shown else { return false };
         let facts = self.facts();
         let member = self.member_behind(eni).and_then(|name| facts.members.get(name));
-        member.is_some_and(|member| member.acknowledges && member.serves(None).is_up())
+        member.is_some_and(|member| member.is_acknowledging && member.grade_for(None).is_up())
     }
 
     /// Proposes swaps for the routes that a read found to be wrong. If a route had been correct before, its swap counts
     /// as a repair.
-    fn repair(&mut self, now: Now, o: &mut Owning, mut swaps: Vec<Swap>, out: &mut Vec<Effect>) {
+    fn repair_routes(
+        &mut self,
+        now: StepTime,
+        o: &mut OwningStage,
+        mut swaps: Vec<RouteSwap>,
+        out: &mut Vec<Effect>,
+    ) {
         // Limit the swaps so that the intent fits into one log entry. The next read picks up the remaining routes.
         swaps.truncate(ROUTES_MAX);
         for swap in swaps.iter().filter(|s| o.swaps.record(&s.route).was_right()) {
             self.routes.count_repair();
-            out.push(Effect::Report(Notice::Repair { swap: swap.clone() }));
+            out.push(Effect::Notify(LogNotice::Repair { swap: swap.clone() }));
         }
         self.propose_swaps(now, o, swaps, out);
     }
 
     /// Returns instructions for the operator to fix a route that vipd cannot correct.
-    fn how_to_correct(&self, route: &RouteKey) -> Explanation {
+    fn how_to_correct(&self, route: &RouteKey) -> ErrorExplanation {
         let (assignee, destination) =
             (self.assignee_of(route), self.destination(route, self.assignee_of(route)));
         let RouteKey::Overlay { table, vip } = route else {
@@ -130,11 +141,11 @@ impl Engine {
                 .zip(destination)
                 .and_then(|(observed, to)| observed.foreign_ip_on(&to))
             {
-                Some(foreign) => Explanation::new(
+                Some(foreign) => ErrorExplanation::new(
                     format!("it would displace {foreign} on {assignee}"),
                     "assign another secondary address there",
                 ),
-                None => Explanation::new(
+                None => ErrorExplanation::new(
                     "the Elastic IP does not exist in this region and account",
                     "correct vip.elastic_ips",
                 ),
@@ -147,6 +158,6 @@ impl Engine {
             format!(": the VIP is only advertised there, by {by}, and EC2 does not replace such a route")
         });
         let remedy = format!("create it with {command}, or set aws.create_missing = true");
-        Explanation::new(format!("the route is missing{why}"), remedy)
+        ErrorExplanation::new(format!("the route is missing{why}"), remedy)
     }
 }

@@ -1,4 +1,4 @@
-//! The `Owning` stage. The owner changes the routes immediately, reads them back, and corrects any that are wrong
+//! The `OwningStage` stage. The owner changes the routes immediately, reads them back, and corrects any that are wrong
 //! (FENCING.md, F-c).
 
 mod calls;
@@ -7,56 +7,56 @@ mod records;
 
 use std::collections::BTreeSet;
 
-use super::assigning::Assigner;
+use super::assigning::RouteAssigner;
 use super::move_times::MoveTimes;
-use super::proposal::Proposal;
-use crate::decide::choice::Facts;
-use crate::decide::choice::place::owner::{FitSince, HandoverPlan};
-use crate::decide::choice::stuck::turns::StrandedTimers;
+use super::proposal::ProposalTimer;
+use crate::decide::choice::PlacementFacts;
+use crate::decide::choice::place::owner::{HandoverPlan, ReturnTimers};
+use crate::decide::choice::stuck::turns::StrandedRouteTimers;
 use crate::decide::ec2::inherited::InheritedMoves;
-use crate::decide::swaps::Swaps;
-use crate::decide::swaps::record::Progress;
-use crate::decide::swaps::refusals::RefusedTargets;
+use crate::decide::swaps::RouteSwapTracker;
+use crate::decide::swaps::record::SwapProgress;
+use crate::decide::swaps::refusals::RefusedSwapTargets;
 use crate::decide::timing::{HANDOVER_RETRY, MOVE_READ_LAG, SIGNATURE_LIFETIME, STRANDED_LIMIT};
-use crate::decide::{Effect, Engine, Now, Stage};
-use crate::ledger::{Claim, Command, Kind};
+use crate::decide::{Effect, Engine, OwnershipStage, StepTime};
+use crate::ledger::{Claim, LedgerCommand, MoveKind};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::Swap;
-use vipd_model::{Epoch, Name, Resource, RouteKey, Term, Time, WallMs};
+use vipd_model::route::RouteSwap;
+use vipd_model::{Epoch, Name, RouteKey, RouteResource, Term, Time, WallMs};
 
 /// The owner's state. It is created afresh for each claim.
 #[derive(Debug)]
-pub(crate) struct Owning {
+pub(crate) struct OwningStage {
     epoch: Epoch,
     term: Term,
     since: Time,
     move_times: MoveTimes,
-    swaps: Swaps,
+    swaps: RouteSwapTracker,
     inherited: InheritedMoves,
-    assigner: Assigner,
-    stranded: StrandedTimers,
-    refused: RefusedTargets,
+    assigner: RouteAssigner,
+    stranded_timers: StrandedRouteTimers,
+    refused_targets: RefusedSwapTargets,
     /// Retry state for the log entry that records the end of the move.
-    moved: Proposal,
+    moved_proposal: ProposalTimer,
     /// Retry state for the log entry that records finished EC2 calls.
-    outcome: Proposal,
+    outcome_proposal: ProposalTimer,
     /// Retry state for the log entry that withdraws a cancelled handover.
-    recall: Proposal,
+    recall_proposal: ProposalTimer,
     /// The latest time at which an EC2 call with an unknown outcome could still take effect.
-    calm_at: Time,
+    unknown_calls_expire_at: Time,
     /// The earliest time at which the owner may start an automatic handover.
-    leave_at: Time,
+    handover_not_before: Time,
     /// How many handovers were called off under this claim.
-    call_offs: u32,
-    fit_since: FitSince,
+    cancelled_handovers: u32,
+    return_timers: ReturnTimers,
     request_ids: Vec<String>,
     in_sync: bool,
     has_to_correct: bool,
 }
 
-impl Owning {
-    pub(crate) fn begin(now: Now, claim: &Claim, mut move_times: MoveTimes, engine: &Engine) -> Self {
-        move_times.claimed = now.time;
+impl OwningStage {
+    pub(crate) fn begin(now: StepTime, claim: &Claim, mut move_times: MoveTimes, engine: &Engine) -> Self {
+        move_times.claimed_at = now.time;
         Self {
             epoch: claim.epoch,
             term: claim.term,
@@ -64,16 +64,21 @@ impl Owning {
             move_times,
             swaps: engine.first_swaps(now.time, claim.kind),
             inherited: InheritedMoves::at_claim(now.time, &engine.ledger.assignment),
-            assigner: Assigner::begin(now.time, claim, &engine.ledger, engine.settings.tunable.failback),
-            stranded: StrandedTimers::default(),
-            refused: RefusedTargets::default(),
-            moved: Proposal::new(now.time),
-            outcome: Proposal::new(now.time),
-            recall: Proposal::new(now.time),
-            calm_at: now.time + SIGNATURE_LIFETIME,
-            leave_at: now.time,
-            call_offs: 0,
-            fit_since: FitSince::default(),
+            assigner: RouteAssigner::begin(
+                now.time,
+                claim,
+                &engine.ledger,
+                engine.settings.reloadable.failback,
+            ),
+            stranded_timers: StrandedRouteTimers::default(),
+            refused_targets: RefusedSwapTargets::default(),
+            moved_proposal: ProposalTimer::new(now.time),
+            outcome_proposal: ProposalTimer::new(now.time),
+            recall_proposal: ProposalTimer::new(now.time),
+            unknown_calls_expire_at: now.time + SIGNATURE_LIFETIME,
+            handover_not_before: now.time,
+            cancelled_handovers: 0,
+            return_timers: ReturnTimers::default(),
             request_ids: Vec::new(),
             in_sync: false,
             has_to_correct: true,
@@ -93,11 +98,11 @@ impl Owning {
         self.since
     }
 
-    pub(crate) fn swaps(&self) -> &Swaps {
+    pub(crate) fn swaps(&self) -> &RouteSwapTracker {
         &self.swaps
     }
 
-    pub(crate) fn swaps_mut(&mut self) -> &mut Swaps {
+    pub(crate) fn swaps_mut(&mut self) -> &mut RouteSwapTracker {
         &mut self.swaps
     }
 
@@ -105,24 +110,24 @@ impl Owning {
         &self.inherited
     }
 
-    pub(crate) fn assigner(&self) -> &Assigner {
+    pub(crate) fn assigner(&self) -> &RouteAssigner {
         &self.assigner
     }
 
-    pub(crate) fn assigner_mut(&mut self) -> &mut Assigner {
+    pub(crate) fn assigner_mut(&mut self) -> &mut RouteAssigner {
         &mut self.assigner
     }
 
-    pub(crate) fn refused(&self) -> &RefusedTargets {
-        &self.refused
+    pub(crate) fn refused_targets(&self) -> &RefusedSwapTargets {
+        &self.refused_targets
     }
 
-    pub(crate) fn stranded(&self) -> &StrandedTimers {
-        &self.stranded
+    pub(crate) fn stranded_timers(&self) -> &StrandedRouteTimers {
+        &self.stranded_timers
     }
 
-    pub(crate) fn fit_since(&self) -> &FitSince {
-        &self.fit_since
+    pub(crate) fn return_timers(&self) -> &ReturnTimers {
+        &self.return_timers
     }
 
     /// Returns true if this member may still have to correct a route. Ignores problems that only an operator can fix: a
@@ -132,42 +137,42 @@ impl Owning {
     }
 
     pub(crate) fn had_address(&self) -> bool {
-        self.move_times.address.is_some()
+        self.move_times.address_added_at.is_some()
     }
 
-    pub(crate) fn proposal_failed(&mut self, now: Now, command: &Command) {
-        if let Command::Intent { epoch, serial, routes } = command
+    pub(crate) fn proposal_failed(&mut self, now: StepTime, command: &LedgerCommand) {
+        if let LedgerCommand::Intent { epoch, serial, routes } = command
             && *epoch == self.epoch
         {
             self.swaps.on_proposal_failed(*serial, routes);
         }
-        for proposal in [&mut self.moved, &mut self.outcome, &mut self.recall] {
-            proposal.failed(now.time, command);
+        for proposal in [&mut self.moved_proposal, &mut self.outcome_proposal, &mut self.recall_proposal] {
+            proposal.on_failed(now.time, command);
         }
         self.assigner.proposal_failed(now.time, command);
     }
 
     /// Proposes to withdraw a handover of this term from the ledger. `at` is the timestamp that identifies the
     /// handover.
-    pub(crate) fn recall(&mut self, now: Now, at: WallMs) -> Effect {
-        self.recall.propose(now.time, Command::Recall { term: self.term, at })
+    pub(crate) fn recall_handover(&mut self, now: StepTime, at: WallMs) -> Effect {
+        self.recall_proposal.propose(now.time, LedgerCommand::Recall { term: self.term, at })
     }
 
     /// Delays the next automatic handover after one has been cancelled. The wait for a return starts over.
-    pub(crate) fn delay_next_handover(&mut self, now: Now) {
-        self.call_offs = self.call_offs.saturating_add(1);
-        self.fit_since = FitSince::default();
-        self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
+    pub(crate) fn delay_next_handover(&mut self, now: StepTime) {
+        self.cancelled_handovers = self.cancelled_handovers.saturating_add(1);
+        self.return_timers = ReturnTimers::default();
+        self.handover_not_before = now.time + HANDOVER_RETRY.delay_after(self.cancelled_handovers);
     }
 }
 
 impl Engine {
     /// Plans the first swaps of a new claim. Routes that move with the ownership are swapped immediately if the owner
     /// has changed. The other routes are probably correct already, so they are read first.
-    fn first_swaps(&self, now: Time, kind: Kind) -> Swaps {
+    fn first_swaps(&self, now: Time, kind: MoveKind) -> RouteSwapTracker {
         let ledger = &self.ledger;
-        let mut swaps = Swaps::new(now, self.routes.earlier_move_within(now, MOVE_READ_LAG));
-        let has_moved = matches!(kind, Kind::Failover | Kind::Switchover);
+        let mut swaps = RouteSwapTracker::new(now, self.routes.earlier_move_within(now, MOVE_READ_LAG));
+        let has_moved = matches!(kind, MoveKind::Failover | MoveKind::Switchover);
         // The claim doubles as the first intent (the log entry that announces swaps), with serial number 0.
         let intended = ledger.unsettled.iter().filter(|(_, serial)| **serial == 0);
         let mut intended: BTreeSet<&RouteKey> = intended.map(|(route, _)| route).collect();
@@ -176,7 +181,7 @@ impl Engine {
             let follows_owner =
                 !ledger.assignment.assignees.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
             // The cluster's first Elastic IPs may be serving somewhere, so they wait for a read unless an owner was lost.
-            let is_new = route.is_elastic() && ledger.assignment.is_unused() && kind != Kind::Failover;
+            let is_new = route.is_elastic() && ledger.assignment.is_unused() && kind != MoveKind::Failover;
             let is_unconfirmed = (follows_owner && ledger.is_out_of_sync() && !is_new)
                 || ledger.assignment.unconfirmed.contains_key(&resource);
             if has_moved && follows_owner && !route.is_elastic() {
@@ -186,7 +191,7 @@ impl Engine {
             } else if is_unconfirmed {
                 // No read has confirmed this route since it last moved, so swap it even if all reads fail.
                 let record = swaps.record_mut(&route);
-                record.needs_swap();
+                record.require_swap();
                 record.set_urgent(route.is_elastic());
             }
         }
@@ -194,13 +199,18 @@ impl Engine {
         swaps
     }
 
-    fn swap_to_assignee(&self, route: &RouteKey) -> Option<Swap> {
+    fn swap_to_assignee(&self, route: &RouteKey) -> Option<RouteSwap> {
         self.swap_to(route, self.assignee_of(route))
     }
 
-    pub(crate) fn own(&mut self, now: Now, mut o: Box<Owning>, out: &mut Vec<Effect>) -> Stage {
-        if o.move_times.address.is_none() && self.has_addresses(now) {
-            o.move_times.address = Some(now.time);
+    pub(crate) fn continue_owning(
+        &mut self,
+        now: StepTime,
+        mut o: Box<OwningStage>,
+        out: &mut Vec<Effect>,
+    ) -> OwnershipStage {
+        if o.move_times.address_added_at.is_none() && self.has_addresses(now) {
+            o.move_times.address_added_at = Some(now.time);
         }
         o.swaps.follow_ledger(&self.ledger.unsettled);
         self.follow_assignment(now.time, &mut o, out);
@@ -213,25 +223,25 @@ impl Engine {
         self.review_assignment(now, &facts, &mut o, out);
         self.reopen_inherited_moves(&facts, &mut o);
         self.repeat_failed_swaps(now, &mut o, out);
-        self.swap(now, &mut o, out);
-        self.record_what_ended(now, &mut o, out);
-        Stage::Owning(o)
+        self.send_swaps(now, &mut o, out);
+        self.record_progress(now, &mut o, out);
+        OwnershipStage::Owning(o)
     }
 
     /// Updates the owner's timers, and returns the handover to start now, if any.
-    fn due_handover(&self, facts: &Facts<'_>, o: &mut Owning) -> Option<HandoverPlan> {
+    fn due_handover(&self, facts: &PlacementFacts<'_>, o: &mut OwningStage) -> Option<HandoverPlan> {
         let now = facts.now;
         let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
-        o.stranded.follow(facts, &routes, is_advancing);
-        o.fit_since.follow(facts);
-        if now < o.leave_at || !self.has_lease(now) {
+        o.stranded_timers.update(facts, &routes, is_advancing);
+        o.return_timers.update(facts);
+        if now < o.handover_not_before || !self.has_lease(now) {
             return None;
         }
-        facts.due_handover(&Self::owner_state(o, routes))
+        facts.due_handover(&Self::owner_observations(o, routes))
     }
 
     /// Resets the swap state of each route whose assigned assignee has changed in the ledger.
-    fn follow_assignment(&mut self, now: Time, o: &mut Owning, out: &mut Vec<Effect>) {
+    fn follow_assignment(&mut self, now: Time, o: &mut OwningStage, out: &mut Vec<Effect>) {
         let Some(changed) = o.assigner.follow(now, &self.ledger.assignment, &self.settings.me, out) else {
             return;
         };
@@ -249,7 +259,7 @@ impl Engine {
             let is_doubtful = o.swaps.distrusts_read_of(&route, now);
             let record = o.swaps.record_mut(&route);
             let needs_call = !may_be_right || is_doubtful || record.is_in_flight();
-            if needs_call && record.progress() == Some(Progress::NotAccepted) {
+            if needs_call && record.progress() == Some(SwapProgress::NotAccepted) {
                 record.set_urgent(true);
             }
         }
@@ -258,14 +268,15 @@ impl Engine {
     }
 
     /// Schedules a swap for the routes that the previous owner may have left on a member that fails or departs.
-    fn reopen_inherited_moves(&self, facts: &Facts<'_>, o: &mut Owning) {
+    fn reopen_inherited_moves(&self, facts: &PlacementFacts<'_>, o: &mut OwningStage) {
         // A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
-        let should_leave = |resource: &Resource, holder: &Name, assignee: &Name| {
+        let should_leave = |resource: &RouteResource, holder: &Name, assignee: &Name| {
             let is_kept = self.standings.get(holder).is_some_and(|record| {
                 (facts.is_paused() && record.stays_in_pause())
-                    || (matches!(resource, Resource::ElasticIp(_)) && facts.keeps_elastic_ips(holder, record))
+                    || (matches!(resource, RouteResource::ElasticIp(_))
+                        && facts.keeps_elastic_ips(holder, record))
             });
-            !is_kept && self.standings.gives_way(holder, assignee)
+            !is_kept && self.standings.should_yield(holder, assignee)
         };
         let doubtful = o.inherited.take_doubtful(facts.now, &self.ledger.assignment, should_leave);
         if doubtful.is_empty() {

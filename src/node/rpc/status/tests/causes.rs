@@ -3,7 +3,7 @@
 use super::clients::{active, standby};
 use super::harms::declared;
 use super::*;
-use vipd_api::problem::Kind;
+use vipd_api::problem::ProblemKind;
 
 impl Scene {
     pub(super) fn steady() -> Self {
@@ -50,7 +50,7 @@ fn a_denial_ends_when_its_table_is_no_longer_managed() {
         scene.receive_report("az-b", report);
         let problems = scene.view().status().problem_details;
         assert_eq!(
-            problems.iter().any(|problem| problem.kind() == Kind::PermissionDenied),
+            problems.iter().any(|problem| problem.kind() == ProblemKind::PermissionDenied),
             is_shown,
             "{problems:?}"
         );
@@ -66,7 +66,7 @@ fn denials_merge_only_with_the_same_remedy() {
     let problem = scene.only_problem();
     assert_eq!(
         (problem.kind(), &problem.members[..]),
-        (Kind::PermissionDenied, &["az-b", "az-c"].map(String::from)[..])
+        (ProblemKind::PermissionDenied, &["az-b", "az-c"].map(String::from)[..])
     );
     assert!(
         problem.summary.starts_with("az-b and az-c lack a permission for rtb-0a and rtb-0b"),
@@ -104,7 +104,7 @@ fn an_older_members_denial_is_shown_whole() {
 #[test]
 fn outdated_members_share_one_problem() {
     let mut scene = Scene::steady();
-    let previous = format!("{}.0", vipd_model::Release::PREVIOUS);
+    let previous = format!("{}.0", vipd_model::ReleaseVersion::PREVIOUS);
     for (name, version) in [("az-b", previous.as_str()), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
         scene.receive_report(name, proto::Member { version: version.into(), ..standby(name) });
         assert_eq!(scene.view().status().problems.is_empty(), version == previous);
@@ -125,7 +125,7 @@ fn only_a_missing_list_of_declared_parts_is_a_warning() {
     let (some, none) = (list(&[port]), list(&[]));
     for (at_b, at_c, is_warned) in [(None, &some, true), (some.clone(), &some, false), (None, &none, false)] {
         let mut scene = Scene::steady();
-        let version = format!("{}.0", vipd_model::Release::PREVIOUS);
+        let version = format!("{}.0", vipd_model::ReleaseVersion::PREVIOUS);
         scene.receive_report("az-b", proto::Member { declared: at_b, version, ..standby("az-b") });
         scene.receive_report("az-c", proto::Member { declared: at_c.clone(), ..standby("az-c") });
         let warnings = scene.view().status().warnings.join("\n");
@@ -154,14 +154,14 @@ fn a_silent_member_is_not_healthy() {
     let mut scene = Scene::steady();
     let name: Name = "az-c".parse().unwrap();
     let since = scene.now.before(Duration::from_secs(12));
-    scene.reports.get_mut(&name).unwrap().report.peer.heard = since;
+    scene.reports.get_mut(&name).unwrap().report.peer.received_at = since;
     scene.silence("az-c");
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
     assert_eq!(scene.view().status().members[2].health, "unknown");
 
     scene.reports.remove(&name);
     assert_eq!(scene.only_problem().summary, "az-c does not answer: no report since vipd started on az-a");
-    scene.exits.insert(name, LastExit { at: since, certificate_serial: "0a".to_owned() });
+    scene.exits.insert(name, LastMemberExit { at: since, certificate_serial: "0a".to_owned() });
     assert_eq!(scene.view().status().members[2].certificate_serial, "0a");
     assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
 }
@@ -202,7 +202,7 @@ fn a_blocked_server_is_a_suspected_outage() {
     scene.blockers = watch::channel(vec![blocker(&["192.168.77.11/32"])]).1;
     assert_eq!(
         (scene.only_problem().kind(), scene.view().status().clients),
-        (Kind::CannotAnswer, "served".into())
+        (ProblemKind::CannotAnswer, "served".into())
     );
 
     scene.blockers = watch::channel(vec![blocker(&["192.168.77.10/32"])]).1;
@@ -222,7 +222,7 @@ fn a_blocked_server_is_a_suspected_outage() {
 #[test]
 fn a_second_haproxy_degrades_the_group() {
     let mut scene = Scene::steady();
-    let checkup = vipd_model::Checkup { two_processes: Some([7, 9]), ..Health::Healthy.into() };
+    let checkup = vipd_model::HealthSummary { two_processes: Some([7, 9]), ..Health::Healthy.into() };
     scene.step(Event::Health(checkup));
     assert!(scene.only_problem().remedy.starts_with("kill -USR1 7 "));
     assert_eq!(scene.view().status().state, "degraded");
@@ -231,7 +231,7 @@ fn a_second_haproxy_degrades_the_group() {
 #[test]
 fn the_manual_lists_every_key() {
     let page = include_str!("../../../../../docs/VIPCTL.md");
-    for kind in <Kind as strum::VariantArray>::VARIANTS {
+    for kind in <ProblemKind as strum::VariantArray>::VARIANTS {
         let severity = proto::Problem::new(*kind, "").severity;
         let row = page.lines().find(|line| line.starts_with(&format!("| `{severity}` |"))).unwrap();
         assert!(row.contains(&format!("`{}`", kind.into_str())), "{kind:?}");
@@ -287,5 +287,5 @@ fn lasting_errors_of_ec2_are_a_problem() {
         let all = scene.view().status().problems.join("\n");
         assert_eq!(all.contains("EC2 answers az-a only with errors"), is_shown, "{all}");
     }
-    assert_eq!(scene.view().me().cloud_error, "", "the other members decide by this field");
+    assert_eq!(scene.view().own_report().cloud_error, "", "the other members decide by this field");
 }

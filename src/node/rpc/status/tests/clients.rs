@@ -11,8 +11,8 @@ pub(super) fn standby(name: &str) -> proto::Member {
     proto::Member { name: name.into(), health: "healthy".into(), eni, ..proto::Member::default() }
 }
 
-pub(super) fn active(eni: &str) -> Observed {
-    Observed::Active(Some(eni.parse().unwrap()))
+pub(super) fn active(eni: &str) -> ObservedRoute {
+    ObservedRoute::Active(Some(eni.parse().unwrap()))
 }
 
 impl Scene {
@@ -28,7 +28,7 @@ impl Scene {
     }
 
     /// Delivers a read with one route table for each target. The read advances the time, so the lease expires.
-    pub(super) fn read_routes(&mut self, targets: &[Observed]) {
+    pub(super) fn read_routes(&mut self, targets: &[ObservedRoute]) {
         let vip = self.config.vip.addresses[0];
         let tables = ["rtb-0a", "rtb-0b"].into_iter().take(targets.len());
         let tables: Vec<RouteTableId> = tables.map(|id| id.parse().unwrap()).collect();
@@ -55,18 +55,18 @@ impl Scene {
 
     pub(super) fn silence(&mut self, name: &str) {
         let name: Name = name.parse().unwrap();
-        let peer = Peer { reachable: false, ..self.engine.peers()[&name].clone() };
-        self.step(Event::Peer(name, peer));
+        let peer = PeerReport { is_reachable: false, ..self.engine.peers()[&name].clone() };
+        self.step(Event::PeerReported(name, peer));
     }
 
     pub(super) fn follow_az_b(&mut self) {
         let view =
-            RaftView { role: Role::Follower, leader: Some(Incarnation(2)), ..self.engine.raft().clone() };
+            RaftView { role: RaftRole::Follower, leader: Some(Incarnation(2)), ..self.engine.raft().clone() };
         self.step(Event::Raft(view));
     }
 
-    pub(super) fn follower_view(&self) -> View<'_> {
-        View { leader_heard: Some(self.now), ..self.view() }
+    pub(super) fn follower_view(&self) -> StatusInputs<'_> {
+        StatusInputs { last_leader_contact: Some(self.now), ..self.view() }
     }
 
     /// Asserts that the status has the given value for `clients`, and returns its first problem.
@@ -92,7 +92,10 @@ fn an_order_blocking_failover_is_named_first() {
          az-b could serve, but the cluster is paused: vipctl resume"
     );
     let name: Name = "az-b".parse().unwrap();
-    scene.step(Event::Peer(name.clone(), Peer { quarantined: true, ..scene.engine.peers()[&name].clone() }));
+    scene.step(Event::PeerReported(
+        name.clone(),
+        PeerReport { is_quarantined: true, ..scene.engine.peers()[&name].clone() },
+    ));
     assert!(scene.first_problem("not-served").contains("az-c could serve"), "the engine would refuse az-b");
     scene.change_ledger(|ledger| ledger.drained = ["az-b", "az-c"].map(|n| n.parse().unwrap()).into());
     assert!(scene.first_problem("not-served").ends_with("vipctl undrain az-b && vipctl resume"));
@@ -120,7 +123,7 @@ fn a_missing_address_outranks_a_lost_quorum() {
     assert!(line.starts_with("nobody serves the VIP: "), "{line}");
     assert!(line.contains("ip address add 192.168.77.10/32 dev lo"));
     assert!(scene.view().status().problems[1].starts_with("no majority"));
-    scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
+    scene.config.policy.on_quorum_loss = QuorumLossPolicy::Release;
     assert!(!scene.first_problem("not-served").contains("ip address add"));
 }
 
@@ -138,7 +141,7 @@ fn the_advice_adds_an_ipv6_vip_as_deprecated() {
 #[test]
 fn a_missing_route_is_a_partial_outage() {
     let mut scene = Scene::of_three();
-    scene.read_routes(&[active("eni-0a"), Observed::Missing]);
+    scene.read_routes(&[active("eni-0a"), ObservedRoute::Missing]);
     scene.renew_lease();
     let line = scene.first_problem("partly-served");
     assert!(line.starts_with("nobody serves the VIP on 1 of 2 routes: 192.168.77.10/32 in rtb-0b"), "{line}");
@@ -222,9 +225,9 @@ fn a_slow_disk_degrades_the_group() {
 #[test]
 fn a_follower_adopts_the_leaders_lost_quorum() {
     let mut scene = Scene::of_three();
-    assert!(!scene.view().me().leads_without_quorum, "a new leader gets time");
+    assert!(!scene.view().own_report().leads_without_quorum, "a new leader gets time");
     scene.read_routes(&[active("eni-0a")]);
-    assert!(scene.view().me().leads_without_quorum);
+    assert!(scene.view().own_report().leads_without_quorum);
     scene.follow_az_b();
     assert!(scene.follower_view().has_quorum());
     scene.receive_report("az-b", proto::Member { leads_without_quorum: true, ..standby("az-b") });
@@ -244,7 +247,10 @@ fn failed_follower() -> Scene {
 #[test]
 fn a_lagging_member_claims_no_outage() {
     let mut scene = failed_follower();
-    scene.receive_report("az-b", proto::Member { applied: scene.view().me().applied + 1, ..standby("az-b") });
+    scene.receive_report(
+        "az-b",
+        proto::Member { applied: scene.view().own_report().applied + 1, ..standby("az-b") },
+    );
     assert_eq!(scene.follower_view().status().clients, "unknown");
     scene.change_ledger(|_| {});
     assert_eq!(scene.follower_view().status().clients, "not-served");
@@ -355,11 +361,11 @@ fn a_witness_heeds_a_followers_route_report() {
 #[test]
 fn only_the_owner_reports_a_deleted_route() {
     let (mut owner, mut follower) = (Scene::of_three(), after_move_to_az_b());
-    owner.read_routes(&[Observed::Missing]);
-    follower.read_routes(&[Observed::Missing]);
-    assert_eq!(owner.view().me().wrong_routes, az_b_sees_route_at("").wrong_routes);
+    owner.read_routes(&[ObservedRoute::Missing]);
+    follower.read_routes(&[ObservedRoute::Missing]);
+    assert_eq!(owner.view().own_report().wrong_routes, az_b_sees_route_at("").wrong_routes);
     assert_eq!(follower.follower_view().status().clients, "not-served");
-    assert_eq!(follower.follower_view().me().wrong_routes, []);
+    assert_eq!(follower.follower_view().own_report().wrong_routes, []);
 }
 
 #[test]
@@ -375,7 +381,7 @@ fn an_outdated_read_shows_its_age() {
 
 #[test]
 fn a_route_is_overdue_half_a_minute_after_its_first_move() {
-    use vipd_engine::ledger::Command;
+    use vipd_engine::ledger::LedgerCommand;
     use vipd_model::Term;
     let is_overdue = |scene: &Scene| scene.view().status().vips[0].routes[0].is_overdue;
     let mut scene = Scene::of_three();
@@ -384,7 +390,7 @@ fn a_route_is_overdue_half_a_minute_after_its_first_move() {
     scene.read_routes(&[active("eni-0b")]);
     assert!(!is_overdue(&scene), "vipd is about to correct it");
     let mut ledger = scene.engine.ledger().clone();
-    let claim = Command::Claim {
+    let claim = LedgerCommand::Claim {
         member: "az-c".parse().unwrap(),
         term: Term(9),
         at: clock::wall(),

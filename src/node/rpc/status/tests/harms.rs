@@ -2,12 +2,12 @@
 
 use super::clients::{active, standby};
 use super::*;
-use vipd_engine::decide::{PortFinding, ProbeView};
-use vipd_model::{Backends, Checkup, Counters, NoSlot, ProxiesDown};
+use vipd_engine::decide::{PortFinding, PortProbeView};
+use vipd_model::{BackendCounters, BackendStates, ExhaustedConnectionLimit, HealthSummary, ProxyStates};
 
 impl Scene {
     /// Advances the time by a second, and delivers `checkup`.
-    pub(super) fn check(&mut self, checkup: Checkup) {
+    pub(super) fn check(&mut self, checkup: HealthSummary) {
         self.now = self.now + Duration::from_secs(1);
         self.renew_lease();
         self.step(Event::Health(checkup));
@@ -32,12 +32,15 @@ pub(super) fn declared(parts: &[(&str, &str, &str)], expected: bool) -> Option<p
     Some(proto::Declared { parts: parts.iter().map(part).collect(), ..proto::Declared::default() })
 }
 
-fn app_is_down(turned_away: u64, is_total: bool) -> Checkup {
+fn app_is_down(turned_away: u64, is_total: bool) -> HealthSummary {
     let why = "backend app has no server that is up".to_owned();
-    let counters =
-        [("app".to_owned(), Counters { requests: turned_away, turned_away, ..Counters::default() })].into();
-    let down = ProxiesDown { count: 1, is_total, why, counters, ..ProxiesDown::default() };
-    Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
+    let counters = [(
+        "app".to_owned(),
+        BackendCounters { requests: turned_away, turned_away, ..BackendCounters::default() },
+    )]
+    .into();
+    let down = ProxyStates { count: 1, is_total, why, counters, ..ProxyStates::default() };
+    HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 
 #[test]
@@ -126,16 +129,21 @@ fn a_router_is_not_judged_by_its_leftovers() {
         let mut scene = Scene::steady();
         for second in 0..12 {
             let has_servers = [("app".to_owned(), had_servers && second == 0)].into();
-            let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
+            let backends =
+                BackendStates { up: ["app".to_owned()].into(), has_servers, ..BackendStates::default() };
             let handed_over = handed_over[usize::from(second > 3)];
-            let counters =
-                Counters { requests: second, turned_away: second, handed_over, ..Counters::default() };
-            let down = ProxiesDown {
+            let counters = BackendCounters {
+                requests: second,
+                turned_away: second,
+                handed_over,
+                ..BackendCounters::default()
+            };
+            let down = ProxyStates {
                 backends,
                 counters: [("app".to_owned(), counters)].into(),
                 ..Default::default()
             };
-            scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
+            scene.check(HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() });
         }
         assert_eq!(scene.view().verdict().into_str(), clients, "{had_servers}, {handed_over:?}");
     }
@@ -151,14 +159,20 @@ fn a_required_backend_that_is_up_can_fail_its_clients() {
         let mut scene = Scene::steady();
         for count in 0..6 {
             let has_servers = [("app".to_owned(), has_servers)].into();
-            let backends = Backends { up: ["app".to_owned()].into(), has_servers, ..Backends::default() };
+            let backends =
+                BackendStates { up: ["app".to_owned()].into(), has_servers, ..BackendStates::default() };
             let counters = [(
                 "app".to_owned(),
-                Counters { requests: count, turned_away: count, has_queue, ..Counters::default() },
+                BackendCounters {
+                    requests: count,
+                    turned_away: count,
+                    has_queue,
+                    ..BackendCounters::default()
+                },
             )]
             .into();
-            let down = ProxiesDown { backends, counters, ..ProxiesDown::default() };
-            scene.check(Checkup { proxies_down: Some(down), ..Health::Healthy.into() });
+            let down = ProxyStates { backends, counters, ..ProxyStates::default() };
+            scene.check(HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() });
         }
         let line = scene.first_problem("partly-served");
         assert!(line.contains("backend app turns most requests away") && line.contains(cause), "{line}");
@@ -167,18 +181,18 @@ fn a_required_backend_that_is_up_can_fail_its_clients() {
 
 #[test]
 fn only_a_limit_of_the_service_harms_the_clients() {
-    let frontend = |name: &str| NoSlot::Frontend(name.into());
+    let frontend = |name: &str| ExhaustedConnectionLimit::Frontend(name.into());
     let web = || Some(["web".to_owned()].into());
     for (limit, service_frontends, clients) in [
-        (NoSlot::Anywhere, web(), "partly-served"),
+        (ExhaustedConnectionLimit::Anywhere, web(), "partly-served"),
         (frontend("web"), web(), "partly-served"),
         (frontend("stats"), web(), "served"),
         (frontend("stats"), None, "partly-served"),
     ] {
         let no_slot = [limit].into();
-        let full = Checkup { busy: Some("maxconn".into()), no_slot, ..Health::Healthy.into() };
+        let full = HealthSummary { busy: Some("maxconn".into()), no_slot, ..Health::Healthy.into() };
         let mut scene = Scene::steady();
-        scene.step(Event::Probed(ProbeView { service_frontends, ..ProbeView::default() }));
+        scene.step(Event::PortsProbed(PortProbeView { service_frontends, ..PortProbeView::default() }));
         scene.check(full.clone());
         assert!(scene.first_problem("served").contains("is busy"));
         (0..4).for_each(|_| scene.check(full.clone()));
@@ -189,7 +203,7 @@ fn only_a_limit_of_the_service_harms_the_clients() {
 #[test]
 fn a_blind_check_is_a_problem_beside_one_that_passes() {
     let mut scene = Scene::steady();
-    scene.check(Checkup {
+    scene.check(HealthSummary {
         blind_check: Some("admin.sock: Permission denied".into()),
         ..Health::Healthy.into()
     });
@@ -200,7 +214,7 @@ fn a_blind_check_is_a_problem_beside_one_that_passes() {
 #[test]
 fn a_lost_socket_is_no_outage_while_the_ports_answer() {
     let mut scene = Scene::steady();
-    scene.step(Event::Health(Checkup {
+    scene.step(Event::Health(HealthSummary {
         has_only_lost_socket: true,
         ..Health::Unhealthy("no socket".into()).into()
     }));
@@ -280,7 +294,7 @@ fn an_unmanaged_table_to_a_lost_host_is_an_outage() {
 #[test]
 fn advice_that_needs_force_names_the_price() {
     let mut scene = Scene::steady();
-    scene.check(Checkup { proxies_down: Some(ProxiesDown::default()), ..Health::Healthy.into() });
+    scene.check(HealthSummary { proxies_down: Some(ProxyStates::default()), ..Health::Healthy.into() });
     scene.standbys_have_down(1);
     let vips = vec![scene.config.vip.addresses[0].to_string()];
     scene.blockers = watch::channel(vec![proto::Blocker { vips, ..proto::Blocker::default() }]).1;

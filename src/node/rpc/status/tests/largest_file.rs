@@ -1,8 +1,11 @@
 //! A member's report fits, whatever its configuration lists.
 
 use super::*;
-use vipd_engine::decide::ProbeView;
-use vipd_model::{Backends, Checkup, Lack, Part, PartState, ProxiesDown, REQUIRED_BACKENDS_MAX, ServerCount};
+use vipd_engine::decide::PortProbeView;
+use vipd_model::{
+    BackendStates, HealthSummary, PartFault, ProxyStates, REQUIRED_BACKENDS_MAX, ServerCount, ServicePart,
+    ServicePartState,
+};
 use vipd_raft::truncate_report;
 
 fn list(values: impl Iterator<Item = String>) -> String {
@@ -21,24 +24,28 @@ fn scene(ports: u16, backends: usize, vips: usize, tables: usize) -> Scene {
         list((0..backends).map(|i| format!("{i:0100}")))
     );
     let mut scene = Scene::configured(&(file + &health), None);
-    scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
+    scene.step(Event::ConfigReloaded(crate::driver::tunable(&scene.config, &scene.local_host)));
     let up = scene.config.health.required_backends.clone();
     let others_down = up.iter().map(|name| format!("other-{name}")).collect();
-    let backends = Backends { on_backups: up.clone(), up, others_down, ..Backends::default() };
-    let proxies_down = Some(ProxiesDown { backends, ..ProxiesDown::default() });
-    scene.step(Event::Health(Checkup { proxies_down, ..Health::Healthy.into() }));
+    let backends = BackendStates { on_backups: up.clone(), up, others_down, ..BackendStates::default() };
+    let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+    scene.step(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     let state = |port: u16| {
-        if port.is_multiple_of(2) { PartState::Served } else { PartState::Lacking(Lack::Unbound) }
+        if port.is_multiple_of(2) {
+            ServicePartState::Served
+        } else {
+            ServicePartState::Lacking(PartFault::Unbound)
+        }
     };
-    let parts = (1..=ports).map(|port| (Part::Port(port), state(port))).collect();
-    scene.step(Event::Probed(ProbeView { parts, ..ProbeView::default() }));
+    let parts = (1..=ports).map(|port| (ServicePart::Port(port), state(port))).collect();
+    scene.step(Event::PortsProbed(PortProbeView { parts, ..PortProbeView::default() }));
     scene
 }
 
 #[test]
 fn the_report_of_the_largest_file_fits_and_invents_no_difference() {
     for (vips, tables) in [(1, 1), (1, ROUTES_MAX), (ROUTES_MAX, 1)] {
-        let own = scene(u16::MAX, REQUIRED_BACKENDS_MAX, vips, tables).view().me();
+        let own = scene(u16::MAX, REQUIRED_BACKENDS_MAX, vips, tables).view().own_report();
         let sent = proto::Member { name: "az-b".into(), ..truncate_report(own.clone()) };
         assert!(is_accepted(&sent), "{vips} VIPs and {tables} tables: {} bytes", sent.encoded_len());
         let members = [own, sent];
@@ -49,7 +56,7 @@ fn the_report_of_the_largest_file_fits_and_invents_no_difference() {
 
 #[test]
 fn many_ports_displace_nothing_else() {
-    let own = scene(u16::MAX, 2, 1, 20).view().me();
+    let own = scene(u16::MAX, 2, 1, 20).view().own_report();
     let sent = truncate_report(own.clone());
     let parts = |report: &proto::Member| report.declared.clone().unwrap().parts;
     assert_eq!((parts(&sent), &sent.configured_tables), (parts(&own), &own.configured_tables));
@@ -59,10 +66,10 @@ fn many_ports_displace_nothing_else() {
 #[test]
 fn another_member_learns_which_backends_are_down() {
     let scene = scene(1, 2, 1, 1);
-    let sent = truncate_report(scene.view().me());
-    let received = crate::report::Received::new(sent.into(), vipd_model::Time::default(), true);
-    let down = scene.engine.checkup().proxies_down.clone().unwrap().backends.others_down;
-    assert_eq!((down.len(), &received.peer.others_down), (2, &down));
+    let sent = truncate_report(scene.view().own_report());
+    let received = crate::report::ReceivedReport::new(sent.into(), vipd_model::Time::default(), true);
+    let down = scene.engine.health_summary().proxies_down.clone().unwrap().backends.others_down;
+    assert_eq!((down.len(), &received.peer.other_backends_down), (2, &down));
 }
 
 #[test]
@@ -70,7 +77,7 @@ fn every_port_is_reported_unless_the_check_warns() {
     for (ports, warns) in [(2000, false), (2001, true)] {
         let scene = scene(ports, 2, 1, 20);
         assert_eq!(scene.config.warnings().iter().any(|warning| warning.contains("may compare only")), warns);
-        assert_eq!(truncate_report(scene.view().me()).declared, scene.view().me().declared);
+        assert_eq!(truncate_report(scene.view().own_report()).declared, scene.view().own_report().declared);
     }
 }
 
@@ -79,11 +86,11 @@ fn report_with_counts(scene: &mut Scene, count: u32) -> proto::Member {
     let servers = ServerCount { up: count, total: Some(count) };
     let backends = scene.config.health.required_backends.iter().map(|name| (name.clone(), servers)).collect();
     scene.counts = watch::channel(Some(ServiceCounts { connections: count.into(), backends })).1;
-    scene.view().me()
+    scene.view().own_report()
 }
 
-fn engines_view(report: proto::Member) -> Peer {
-    Received::new(truncate_report(report).into(), Time::default(), true).report.peer
+fn engines_view(report: proto::Member) -> PeerReport {
+    ReceivedReport::new(truncate_report(report).into(), Time::default(), true).report.peer
 }
 
 #[test]
@@ -94,10 +101,10 @@ fn counts_are_reported_but_are_no_news() {
     let parts = &new.declared.as_ref().unwrap().parts;
     let counted = parts.iter().filter(|part| (part.servers_up, part.servers) == (Some(3), Some(3)));
     assert_eq!((new.connections, counted.count()), (Some(3), 2));
-    assert!(!crate::report::is_news(&old, &new));
+    assert!(!crate::report::has_urgent_change(&old, &new));
     let mut lost = new.clone();
     lost.declared.as_mut().unwrap().parts[1].state = "down".into();
-    assert!(crate::report::is_news(&new, &lost));
+    assert!(crate::report::has_urgent_change(&new, &lost));
 }
 
 /// The sizes of these reports are closer together than the counts are long, so some of these reports fit only without the counts.
@@ -106,7 +113,7 @@ fn counts_displace_nothing_that_an_engine_reads() {
     for (ports, backends) in (1..=REQUIRED_BACKENDS_MAX).flat_map(|backends| [(1, backends), (10, backends)])
     {
         let mut scene = scene(ports, backends, 1, 1);
-        let without = engines_view(scene.view().me());
+        let without = engines_view(scene.view().own_report());
         assert_eq!(engines_view(report_with_counts(&mut scene, u32::MAX)), without, "{backends} backends");
     }
 }

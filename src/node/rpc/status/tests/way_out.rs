@@ -27,7 +27,7 @@ impl Scene {
 
     fn lead(&mut self) {
         let leading =
-            RaftView { role: Role::Leader, leader: Some(Incarnation(1)), ..self.engine.raft().clone() };
+            RaftView { role: RaftRole::Leader, leader: Some(Incarnation(1)), ..self.engine.raft().clone() };
         self.step(Event::Raft(leading));
         self.renew_lease();
     }
@@ -37,15 +37,15 @@ impl Scene {
             let claim = ledger.claim.as_mut().unwrap();
             let from = Some(std::mem::replace(&mut claim.member, name.parse().unwrap()));
             claim.epoch = Epoch(claim.epoch.0 + 1);
-            ledger.moves.push_back(Move {
-                kind: Kind::Failover,
+            ledger.moves.push_back(MoveRecord {
+                kind: MoveKind::Failover,
                 from,
                 to: claim.member.clone(),
                 term: claim.term,
                 epoch: claim.epoch,
                 reason: String::new(),
                 at: WallMs(0),
-                phases: Phases::default(),
+                phases: MovePhases::default(),
                 request_ids: Vec::new(),
                 total_us: None,
                 stored_cause: None,
@@ -105,7 +105,7 @@ fn unread_routes_keep_their_last_confirmed_server() {
 #[test]
 fn advice_for_init_groups_edits_no_host() {
     let mut scene = Scene::of_three();
-    scene.read_routes(&[Observed::Missing]);
+    scene.read_routes(&[ObservedRoute::Missing]);
     scene.renew_lease();
     scene.receive_report(
         "az-b",

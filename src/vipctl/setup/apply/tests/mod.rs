@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::net::Ipv4Addr;
 
-use vipd_config::bundle::Host;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 use vipd_testkit::random::Random;
 
@@ -16,7 +16,7 @@ use super::obstacle::Obstacle;
 use super::state::Cluster;
 use super::step::Step;
 use super::{forecast, plan};
-use crate::init::added::Aws;
+use crate::init::added::AwsProvisioningState;
 
 const SEEDS: u64 = 400;
 const ROUNDS: usize = 12;
@@ -63,7 +63,7 @@ impl Story {
             departures: Vec::new(),
             keys: BTreeSet::new(),
             can_sign: true,
-            aws: Aws::Unprepared,
+            aws: AwsProvisioningState::Unprepared,
             has_former_needs: false,
         };
         let mut story = Self {
@@ -85,14 +85,14 @@ impl Story {
         self.random.below(count) == 0
     }
 
-    fn launch(&mut self) -> Host {
+    fn launch(&mut self) -> BlueprintHost {
         self.launched += 1;
         let address = Ipv4Addr::new(10, 0, self.launched, 10);
         let cannot_serve = self.one_in(8);
         self.world.machines.insert(address, Machine { cannot_serve, ..Machine::default() });
         let name = format!("m{}", self.launched).parse().unwrap();
         let (entry, only) = Default::default();
-        Host { name, address, is_witness: false, entry, only }
+        BlueprintHost { name, address, is_witness: false, entry, only }
     }
 
     /// Returns true if a fault of one host leaves the majority.
@@ -160,7 +160,7 @@ impl Story {
         self.copy.keys.clear();
         self.copy.can_sign = !self.one_in(3);
         if self.one_in(3) {
-            self.copy.aws = Aws::Unprepared;
+            self.copy.aws = AwsProvisioningState::Unprepared;
         }
     }
 
@@ -227,8 +227,9 @@ impl Story {
             }
             Step::InstallList(_) => {
                 let mut running = world.nodes.iter().filter(|node| world.answers(&node.host));
-                let is_revoked =
-                    |host: &Host| copy.revoked.contains(&world.daemon(host.address).unwrap().certificate);
+                let is_revoked = |host: &BlueprintHost| {
+                    copy.revoked.contains(&world.daemon(host.address).unwrap().certificate)
+                };
                 assert!(
                     !running.any(|node| is_revoked(&node.host)),
                     "the list comes before the last new key"
@@ -262,7 +263,7 @@ impl Story {
 
     fn assert_in_force(&self, copy: &Copy, skipped: &[Name]) {
         let world = &self.world;
-        assert_eq!((world.nodes.len(), copy.aws), (copy.hosts.len(), Aws::Exact));
+        assert_eq!((world.nodes.len(), copy.aws), (copy.hosts.len(), AwsProvisioningState::Exact));
         assert!(world.revoked.is_superset(&copy.revoked), "a revocation is not in force");
         for host in &copy.hosts {
             let node = world.node(host).unwrap();
@@ -302,8 +303,9 @@ impl Story {
             _ => self.change(),
         }
         let hosts = self.copy.hosts.clone();
-        let is_down =
-            |host: &&Host| self.world.machines.get(&host.address).is_none_or(|machine| machine.is_down);
+        let is_down = |host: &&BlueprintHost| {
+            self.world.machines.get(&host.address).is_none_or(|machine| machine.is_down)
+        };
         let mut skipped = Vec::from_iter(hosts.iter().find(is_down).map(|host| host.name.clone()));
         if skipped.is_empty() && self.one_in(8) {
             skipped.push(hosts[self.random.below(hosts.len())].name.clone());

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use vipctl_common::error::{Error, Kind};
-use vipctl_common::remote::NoLogin;
-use vipd_config::bundle::Host;
+use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::remote::SshError;
+use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
 use crate::apply::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
 use crate::apply::step::Step;
-use crate::init::added::Aws;
-use crate::init::departures::Departure;
-use crate::init::directory::Newest;
+use crate::init::added::AwsProvisioningState;
+use crate::init::departures::HostDeparture;
+use crate::init::directory::NewestCertificate;
 
 /// A certificate is its serial number, which also tells its age.
 pub(super) type Serial = u32;
@@ -32,16 +32,16 @@ pub(super) struct Settings {
 /// One copy of the directory.
 #[derive(Clone)]
 pub(super) struct Copy {
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<BlueprintHost>,
     pub settings: Settings,
     pub revisions: Vec<u32>,
     pub certificates: Vec<(Name, Serial)>,
     pub revoked: BTreeSet<Serial>,
-    pub departures: Vec<Departure>,
+    pub departures: Vec<HostDeparture>,
     /// The certificates whose keys this copy has.
     pub keys: BTreeSet<Serial>,
     pub can_sign: bool,
-    pub aws: Aws,
+    pub aws: AwsProvisioningState,
     pub has_former_needs: bool,
 }
 
@@ -60,13 +60,13 @@ impl Copy {
     }
 
     /// Does what `vipctl init` does.
-    pub(super) fn init(&mut self, hosts: Vec<Host>, settings: Settings, world: &mut World) {
+    pub(super) fn init(&mut self, hosts: Vec<BlueprintHost>, settings: Settings, world: &mut World) {
         for old in self.hosts.clone().into_iter().filter(|old| !hosts.contains(old)) {
             let serials = self.serials(&old.name);
             self.revoked.extend(&serials);
             self.departures.retain(|left| (&left.name, left.address) != (&old.name, old.address));
             let serials = serials.into_iter().map(text).collect();
-            self.departures.push(Departure { name: old.name, address: old.address, serials });
+            self.departures.push(HostDeparture { name: old.name, address: old.address, serials });
             self.has_former_needs = true;
         }
         for host in &hosts {
@@ -78,7 +78,7 @@ impl Copy {
             self.revisions.push(world.tick());
         }
         if hosts != self.hosts {
-            self.aws = Aws::Unprepared;
+            self.aws = AwsProvisioningState::Unprepared;
         }
         (self.hosts, self.settings) = (hosts, settings);
     }
@@ -87,7 +87,7 @@ impl Copy {
         let names = || self.hosts.iter().map(|host| host.name.clone());
         let newest = |name: Name| {
             let mut replaces = Vec::from_iter(self.serials(&name).into_iter().map(text));
-            (name, Newest { from: replaces.pop().unwrap(), replaces })
+            (name, NewestCertificate { from: replaces.pop().unwrap(), replaces })
         };
         Wanted {
             hosts: self.hosts.clone(),
@@ -105,7 +105,7 @@ impl Copy {
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Installed {
-    pub members: Vec<Host>,
+    pub members: Vec<BlueprintHost>,
     pub settings: Settings,
     pub revision: u32,
     pub certificate: Serial,
@@ -126,7 +126,7 @@ pub(super) struct Machine {
 
 #[derive(Clone)]
 pub(super) struct Node {
-    pub host: Host,
+    pub host: BlueprintHost,
     pub votes: bool,
     pub is_drained: bool,
     /// From its last report.
@@ -138,7 +138,7 @@ pub(super) struct World {
     /// A terminated instance has no entry.
     pub machines: BTreeMap<Ipv4Addr, Machine>,
     pub nodes: Vec<Node>,
-    pub owner: Option<Host>,
+    pub owner: Option<BlueprintHost>,
     /// The revocations in force.
     pub revoked: BTreeSet<Serial>,
     clock: u32,
@@ -163,15 +163,15 @@ impl World {
             .as_ref()
     }
 
-    fn is_admitted(&self, host: &Host) -> bool {
+    fn is_admitted(&self, host: &BlueprintHost) -> bool {
         self.daemon(host.address).is_some_and(|files| !self.revoked.contains(&files.certificate))
     }
 
-    pub(super) fn answers(&self, host: &Host) -> bool {
+    pub(super) fn answers(&self, host: &BlueprintHost) -> bool {
         self.node(host).is_some() && self.is_admitted(host) && self.machines[&host.address].has_data
     }
 
-    pub(super) fn node(&self, host: &Host) -> Option<&Node> {
+    pub(super) fn node(&self, host: &BlueprintHost) -> Option<&Node> {
         self.nodes.iter().find(|node| node.host == *host)
     }
 
@@ -184,7 +184,7 @@ impl World {
         2 * voters.iter().filter(|node| self.answers(&node.host)).count() > voters.len()
     }
 
-    pub(super) fn is_in_service(&self, host: &Host) -> bool {
+    pub(super) fn is_in_service(&self, host: &BlueprintHost) -> bool {
         self.answers(host)
             && self.node(host).unwrap().votes
             && !self.machines[&host.address].cannot_serve
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// A host without data admits only the members of its own file.
-    fn takes_log(&self, host: &Host) -> bool {
+    fn takes_log(&self, host: &BlueprintHost) -> bool {
         let lists_owner =
             |files: &Installed| self.owner.as_ref().is_some_and(|owner| files.members.contains(owner));
         self.is_admitted(host) && self.daemon(host.address).is_some_and(lists_owner)
@@ -201,7 +201,7 @@ impl World {
     /// Forms the cluster if every host of one list runs. That takes longer than a look.
     pub(super) fn form(&mut self) {
         let lists = self.machines.keys().filter_map(|address| Some(self.daemon(*address)?.members.clone()));
-        let is_complete = |list: &Vec<Host>| {
+        let is_complete = |list: &Vec<BlueprintHost>| {
             list.iter().all(|host| self.daemon(host.address).is_some_and(|own| own.members == *list))
         };
         if let Some(founders) = Vec::from_iter(lists).into_iter().find(is_complete) {
@@ -218,7 +218,7 @@ impl World {
 
     /// Does what the members do at once: elect an owner, admit a rebuilt host and report.
     fn settle(&mut self) {
-        let may_own = |host: &Host| {
+        let may_own = |host: &BlueprintHost| {
             self.answers(host) && self.node(host).is_some_and(|node| node.votes && !node.is_drained)
         };
         if !self.owner.as_ref().is_some_and(may_own) {
@@ -236,13 +236,13 @@ impl World {
         }
     }
 
-    fn admit(&mut self, host: Host, votes: bool) {
+    fn admit(&mut self, host: BlueprintHost, votes: bool) {
         self.machine(host.address).has_data = true;
         self.nodes.push(Node { host, votes, is_drained: false, certificate: 0 });
     }
 
     /// Returns the files that the host's bundle stands for, or whether the host refuses it for want of a key.
-    fn dry_run(&self, host: &Host, copy: &Copy) -> Result<Installed, bool> {
+    fn dry_run(&self, host: &BlueprintHost, copy: &Copy) -> Result<Installed, bool> {
         let old = self.machines[&host.address].installed.as_ref();
         let newest = old.map(|old| old.certificate).max(copy.bundled(&host.name));
         let mut new = Installed {
@@ -261,13 +261,15 @@ impl World {
         Ok(new)
     }
 
-    fn sight(&self, host: &Host, copy: &Copy) -> Sight {
+    fn sight(&self, host: &BlueprintHost, copy: &Copy) -> Sight {
         let Some(machine) = self.machines.get(&host.address).filter(|machine| !machine.is_down) else {
-            return Sight::NoLogin(NoLogin::Down(String::new()));
+            return Sight::NoLogin(SshError::Down(String::new()));
         };
         let new = match self.dry_run(host, copy) {
             Ok(new) => new,
-            Err(needs_key) => return Sight::Refusal { error: Error::new(Kind::Refused, "", ""), needs_key },
+            Err(needs_key) => {
+                return Sight::Refusal { error: CliError::new(CliErrorKind::Refused, "", ""), needs_key };
+            }
         };
         let old = machine.installed.as_ref();
         Sight::Files(Files {
@@ -284,10 +286,10 @@ impl World {
 
     pub(super) fn look(&self, copy: &Copy, skipped: &[Name], done: &[Step]) -> Seen {
         let present = Vec::from_iter(copy.hosts.iter().filter(|host| !skipped.contains(&host.name)));
-        let is_former = |left: &&Departure| {
+        let is_former = |left: &&HostDeparture| {
             copy.has_former_needs && copy.hosts.iter().all(|host| host.address != left.address)
         };
-        let is_installed = |left: &&Departure| {
+        let is_installed = |left: &&HostDeparture| {
             self.machines
                 .get(&left.address)
                 .is_some_and(|machine| !machine.is_down && machine.installed.is_some())
@@ -343,9 +345,13 @@ impl World {
                 for host in &copy.hosts {
                     self.machines.entry(host.address).and_modify(|machine| machine.is_prepared = true);
                 }
-                copy.aws = if copy.has_former_needs { Aws::Unpruned } else { Aws::Exact };
+                copy.aws = if copy.has_former_needs {
+                    AwsProvisioningState::Unpruned
+                } else {
+                    AwsProvisioningState::Exact
+                };
             }
-            Step::Prune => (copy.aws, copy.has_former_needs) = (Aws::Exact, false),
+            Step::Prune => (copy.aws, copy.has_former_needs) = (AwsProvisioningState::Exact, false),
             Step::Install(host) | Step::InstallList(host) => {
                 self.install(host, copy);
                 return !waits || self.is_in_service(host);
@@ -375,7 +381,7 @@ impl World {
         true
     }
 
-    fn install(&mut self, host: &Host, copy: &Copy) {
+    fn install(&mut self, host: &BlueprintHost, copy: &Copy) {
         let mut new = self.dry_run(host, copy).unwrap();
         let old = self.machines[&host.address].installed.clone();
         let is_used =

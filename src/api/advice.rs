@@ -61,7 +61,8 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
         .with_remedy("vipctl resume")
     });
     let waits = status.waiting.as_ref().map(|proto::Waiting { to, left_ms, reason, remedy }| {
-        let (left, on) = (left_ms.div_ceil(1000), &status.seen_by);
+        let left = left_ms.div_ceil(1000);
+        let on = &status.seen_by;
         let summary =
             format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
         let remedy =

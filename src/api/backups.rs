@@ -17,14 +17,16 @@ pub fn on_move(status: &proto::Status, from: &str, to: &str) -> Option<String> {
     let worse = &on_backups(to)? - &on_backups(from).unwrap_or_default();
     let names = NameList::of(&worse);
     (!worse.is_empty()).then(|| {
-        let (subject, run) = (names.pick("backend", "backends"), names.pick("runs", "run"));
+        let subject = names.pick("backend", "backends");
+        let run = names.pick("runs", "run");
         format!("{subject} {names} {run} on backup servers alone on {to}, but not on {from}")
     })
 }
 
 /// The warnings for the routes that have got another member between two statuses.
 pub fn on_moves(before: &proto::Status, after: &proto::Status) -> Vec<String> {
-    let (former, present) = (assignees(before), assignees(after));
+    let former = assignees(before);
+    let present = assignees(after);
     let moved = former.iter().filter_map(|(route, from)| Some((*from, *present.get(route)?)));
     BTreeSet::from_iter(moved).into_iter().filter_map(|(from, to)| on_move(before, from, to)).collect()
 }

@@ -45,7 +45,8 @@ pub struct SettingDifference {
 
 impl fmt::Display for SettingDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (with, without) = (self.with.join(", "), self.without.join(", "));
+        let with = self.with.join(", ");
+        let without = self.without.join(", ");
         match self.what {
             SharedSetting::Vips => {
                 write!(f, "{} is in vip.addresses of {with}, not of {without}", self.value)
@@ -146,7 +147,8 @@ pub fn differing_cas(members: &[proto::Member]) -> Option<Problem> {
 pub fn health_settings(config: &Config) -> Vec<String> {
     let health = &config.health;
     let timings = |interval: Duration, timeout: Duration, fall: u32, rise: u32| {
-        let (interval, timeout) = (interval.as_millis(), timeout.as_millis());
+        let interval = interval.as_millis();
+        let timeout = timeout.as_millis();
         format!("interval_ms = {interval}, timeout_ms = {timeout}, fall = {fall}, rise = {rise}")
     };
     let mut all = vec![timings(health.interval, health.timeout, health.fall, health.rise)];

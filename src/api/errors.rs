@@ -46,7 +46,8 @@ impl proto::Route {
 impl proto::Right {
     /// Records whether EC2 lets a member change `resource`.
     pub fn new(resource: &impl ToString, denial: Option<&ErrorExplanation>, age_ms: u64) -> Self {
-        let (error, error_parts) = (text(denial), parts(denial));
+        let error = text(denial);
+        let error_parts = parts(denial);
         Self { route_table: resource.to_string(), allowed: denial.is_none(), age_ms, error, error_parts }
     }
 

@@ -77,7 +77,8 @@ pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Probl
 
 /// Returns all problems related to the relay.
 pub fn problems(status: &proto::Status) -> Vec<Problem> {
-    let (members, owner) = (&status.members, status.owner.as_deref());
+    let members = &status.members;
+    let owner = status.owner.as_deref();
     let mut all = lost_connections(members, owner);
     all.extend(failing_handshakes(members).chain(broken_paths(members, owner)));
     all

@@ -94,7 +94,8 @@ pub fn crossing(status: &proto::Status, chosen: impl Fn(&proto::Route) -> bool) 
         routes,
         |route| &route.route_table,
         |route, tables| {
-            let (member, why) = (route.member.as_ref()?, route.crosses_zones.as_ref()?);
+            let member = route.member.as_ref()?;
+            let why = route.crosses_zones.as_ref()?;
             let state = if route.in_sync {
                 tables.pick("is served by", "are served by")
             } else {

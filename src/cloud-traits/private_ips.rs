@@ -82,7 +82,8 @@ impl AssignedPrivateIps {
             let problem = format!("aws.private_ips has {ip}, which is not an address of {eni}");
             return Err(PrivateIpError { problem, remedy: format!("{assign} --private-ip-addresses {ip}") });
         }
-        let (present, needed) = (self.secondary.len(), allocations.len());
+        let present = self.secondary.len();
+        let needed = allocations.len();
         if present < needed {
             return Err(PrivateIpError {
                 problem: format!(

@@ -75,7 +75,8 @@ impl ConfigDocument {
     }
 
     pub fn changes_to(&self, newer: &Self) -> Vec<ConfigKeyChange> {
-        let (old, new) = (self.values(), newer.values());
+        let old = self.values();
+        let new = newer.values();
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
         let change = |key: &String| ConfigKeyChange {
             key: key.clone(),
@@ -98,7 +99,8 @@ impl ConfigDocument {
         });
         // If the original array is unknown, name only the elements that the replacement lacks.
         for edit in edits.iter_mut().filter(|edit| edit.old.is_none()) {
-            let (new, kept) = (strings(edit.new.as_ref()), strings(values.get(&edit.key)));
+            let new = strings(edit.new.as_ref());
+            let kept = strings(values.get(&edit.key));
             let common: Vec<Value> = new
                 .unwrap_or_default()
                 .iter()
@@ -160,7 +162,8 @@ impl ConfigKeyChange {
     /// Returns the strings that this change adds to an array, and those that it removes. Returns `None` if the value is
     /// not an array of strings, or if only the order has changed.
     fn elements(&self) -> Option<(Vec<&Value>, Vec<&Value>)> {
-        let (old, new) = (strings(self.old.as_ref())?, strings(self.new.as_ref())?);
+        let old = strings(self.old.as_ref())?;
+        let new = strings(self.new.as_ref())?;
         let added: Vec<_> = new.iter().filter(|value| !old.contains(value)).collect();
         let removed: Vec<_> = old.iter().filter(|value| !new.contains(value)).collect();
         (!added.is_empty() || !removed.is_empty()).then_some((added, removed))

@@ -156,7 +156,8 @@ impl Config {
         // Prefer the partition from the role's ARN, because a role cannot be assumed across partitions.
         let of_role = self.aws.assume_role_arn.as_deref().and_then(|role| role.split(':').nth(1));
         let partition = of_role.unwrap_or_else(|| partition(region));
-        let (region, account) = (region.unwrap_or("*"), account.map_or("*", String::as_str));
+        let region = region.unwrap_or("*");
+        let account = account.map_or("*", String::as_str);
         format!("arn:{partition}:ec2:{region}:{account}:{kind}/{id}")
     }
 }

@@ -114,7 +114,8 @@ impl<P: PortProber> PortProbeTask<P> {
     /// Lists this member's service ports periodically. The last list is kept while HAProxy is down, so that the other
     /// members keep probing those ports and find them closed.
     async fn list_own_ports(&self) {
-        let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
+        let mut plans = self.plan.clone();
+        let mut pause = FIRST_LIST_INTERVAL;
         let mut sockets = ListenerTracker::default();
         let relevant = |plan: &PortProbePlan| {
             let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
@@ -127,8 +128,10 @@ impl<P: PortProber> PortProbeTask<P> {
             )
         };
         loop {
-            let (plan, began) = (plans.borrow_and_update().clone(), clock::now());
-            let (listed, until_settled) = (relevant(&plan), sockets.follow(began, &plan));
+            let plan = plans.borrow_and_update().clone();
+            let began = clock::now();
+            let listed = relevant(&plan);
+            let until_settled = sockets.follow(began, &plan);
             if plan.lists_ports {
                 let wanted = WantedServicePorts {
                     named: plan.named_ports.clone(),
@@ -217,10 +220,12 @@ impl<P: PortProber> PortProbeTask<P> {
         let mut plans = self.plan.clone();
         let mut stalls = HaproxyStallTracker::default();
         loop {
-            let (unattended, began) = (plans.borrow_and_update().unattended.clone(), clock::now());
+            let unattended = plans.borrow_and_update().unattended.clone();
+            let began = clock::now();
             self.change_view(|view| view.haproxy_answers.retain(|name, _| unattended.contains(name)));
             let answers = join_all(unattended.iter().map(|name| self.ask(name))).await;
-            let (mut judged, mut is_urgent) = (BTreeMap::new(), false);
+            let mut judged = BTreeMap::new();
+            let mut is_urgent = false;
             for (name, answer) in unattended.iter().zip(answers) {
                 let judgement = stalls.judge(name, answer, clock::now());
                 is_urgent |= answer == Some(false) && judgement.is_none();
@@ -277,7 +282,8 @@ impl<P: PortProber> PortProbeTask<P> {
         let (mut known, mut pause): (Option<ClientsByPort>, _) = (None, FIRST_SAMPLE_INTERVAL);
         let mut handshakes = BTreeMap::new();
         loop {
-            let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
+            let began = clock::now();
+            let private_ips = self.plan.borrow().private_ips.clone();
             if let Some(mut found) = self.prober.clients(private_ips).await {
                 found.retain(|port, _| self.view.borrow().own_ports.iter().any(|own| own.port() == *port));
                 if let Some(known) = &known {
@@ -334,9 +340,11 @@ impl<P: PortProber> PortProbeTask<P> {
 
     /// Looks whether new clients still connect.
     async fn watch_arrivals(&self) {
-        let (mut known, mut arrived_at) = (ClientsByPort::new(), None);
+        let mut known = ClientsByPort::new();
+        let mut arrived_at = None;
         loop {
-            let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
+            let began = clock::now();
+            let private_ips = self.plan.borrow().private_ips.clone();
             if let Some(found) = self.prober.clients(private_ips).await {
                 if found.iter().any(|(port, all)| known.get(port).is_none_or(|old| !all.is_subset(old))) {
                     arrived_at = Some(began);

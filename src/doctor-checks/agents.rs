@@ -121,7 +121,8 @@ fn matches_lo(text: &str) -> bool {
 
 /// Returns the values that a `.network` file assigns to `key` in `section`.
 fn values<'a>(text: &'a str, section: &str, key: &str) -> Vec<&'a str> {
-    let (mut current, mut found) = ("", Vec::new());
+    let mut current = "";
+    let mut found = Vec::new();
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             current = line;

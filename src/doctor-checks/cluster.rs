@@ -110,7 +110,8 @@ fn majority(status: &proto::Status) -> DoctorFinding {
     let check = "quorum";
     let voters = voters(status);
     let reached = voters.iter().filter(|m| m.reachable).count();
-    let (n, need) = (voters.len(), voters.len() / 2 + 1);
+    let n = voters.len();
+    let need = voters.len() / 2 + 1;
     if reached > need {
         return DoctorFinding::ok(check, format!("{reached} of {n} members answer; {need} are a majority"));
     }
@@ -146,8 +147,8 @@ fn majority(status: &proto::Status) -> DoctorFinding {
 
 /// Checks that the owner considers at least one other member fit to take over.
 fn targets(status: &proto::Status) -> DoctorFinding {
-    let (check, mend) =
-        ("targets", "see each member's own findings; vipctl undrain NAME for one that is drained");
+    let check = "targets";
+    let mend = "see each member's own findings; vipctl undrain NAME for one that is drained";
     let why = "the next failover would go to a member that does not serve, or to none";
     let Some(owner) = &status.owner else {
         return DoctorFinding::new(

@@ -40,7 +40,8 @@ pub struct DoctorFinding {
 
 impl DoctorFinding {
     pub fn ok(check: &'static str, finding: impl Into<String>) -> Self {
-        let (why, mend) = (String::new(), String::new());
+        let why = String::new();
+        let mend = String::new();
         Self { check, level: FindingLevel::Ok, finding: finding.into(), why, mend, blocks: None }
     }
 

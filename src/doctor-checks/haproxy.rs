@@ -377,7 +377,8 @@ impl<'a> VipListeners<'a> {
     /// HAProxy may have inherited the sockets, or have their `bind` lines in a file that vipd has not read. The check `haproxy-files`
     /// warns of such a file.
     fn by_unknown_lines(&self) -> DoctorFinding {
-        let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
+        let vip = self.vip;
+        let ports = first_few(self.answered.iter(), PORTS_SHOWN);
         DoctorFinding::ok(
             CHECK,
             format!("{vip} would be answered on port {ports}, by HAProxy or by another program"),
@@ -393,7 +394,8 @@ impl<'a> VipListeners<'a> {
             let (lines, how) = self.lines_to_fix(&self.binds);
             (format!("no `bind` line serves it ({lines})"), how)
         };
-        let (vip, ports) = (self.vip, first_few(self.answered.iter(), PORTS_SHOWN));
+        let vip = self.vip;
+        let ports = first_few(self.answered.iter(), PORTS_SHOWN);
         DoctorFinding::new(
             FindingLevel::Warn,
             CHECK,

@@ -42,7 +42,8 @@ pub fn describe(
     network: &HostNetworkSnapshot,
     config: &Config,
 ) -> proto::ServicePorts {
-    let (vips, named) = (&config.vip.addresses, &config.health.service_ports);
+    let vips = &config.vip.addresses;
+    let named = &config.health.service_ports;
     let ports = if named.is_empty() {
         let has_elastic_ips = !config.vip.elastic_ips.is_empty();
         ServiceEndpoints { vips, has_elastic_ips, binds: &haproxy::service_file(root).binds }.derived_ports()

@@ -35,7 +35,8 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
             });
         }
     };
-    let (root, mut network) = (FilesystemRoot::new("/"), survey::network().await);
+    let root = FilesystemRoot::new("/");
+    let mut network = survey::network().await;
     let mut all = vec![DoctorFinding::ok(CHECK, format!("{} is valid", path.display()))];
     all.extend(credentials(&config));
     all.push(DoctorFinding::new(

@@ -61,7 +61,8 @@ impl Doctor {
     }
 
     async fn watch_binds(&self, handler: &AdminHandler) {
-        let (mut health, mut blockers) = (self.health.clone(), self.blockers.subscribe());
+        let mut health = self.health.clone();
+        let mut blockers = self.blockers.subscribe();
         let state = |checkup: &HealthSummary| (checkup.process, may_listen(checkup));
         loop {
             let seen = state(&health.borrow_and_update());
@@ -77,7 +78,8 @@ impl Doctor {
     }
 
     async fn check_binds(&self, handler: &AdminHandler) {
-        let (config, root) = (self.config(), self.root.clone());
+        let config = self.config();
+        let root = self.root.clone();
         let mut addresses = config.vip.addresses.clone();
         if !config.vip.elastic_ips.is_empty() {
             let status = handler.status(true).await.unwrap_or_default();
@@ -92,7 +94,8 @@ impl Doctor {
     }
 
     async fn watch_ec2(&self) {
-        let (mut blockers, mut is_denied) = (self.blockers.subscribe(), false);
+        let mut blockers = self.blockers.subscribe();
+        let mut is_denied = false;
         loop {
             let pause =
                 ec2_interval(&self.config(), is_denied).map(|all| all.saturating_sub(BLOCKED_EC2_INTERVAL));

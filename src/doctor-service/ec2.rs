@@ -217,7 +217,8 @@ fn unrouted(config: &Config, tables: &UnmanagedRouteTables) -> Option<DoctorFind
 /// Reports a failure if there are more than `ROUTES_MAX` routes. Validating the configuration cannot catch this,
 /// because it counts only the listed tables and not those found by tag.
 fn too_many(config: &Config, tables: &[RouteTableAttributes]) -> Option<DoctorFinding> {
-    let (n, vips) = (tables.len(), config.vip.addresses.len());
+    let n = tables.len();
+    let vips = config.vip.addresses.len();
     let max = ROUTES_MAX.saturating_sub(config.vip.elastic_ips.len());
     (n * vips > max).then(|| {
         DoctorFinding::new(
@@ -530,7 +531,9 @@ pub fn permissions(
             ("ReplaceRoute", "a failover onto this member leaves that table's route where it was")
         }
     };
-    let (mut allowed, mut denied, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let mut allowed = Vec::new();
+    let mut denied = Vec::new();
+    let mut unknown = Vec::new();
     for id in tables {
         match rights.iter().find(|right| right.route_table == id.as_str()) {
             Some(right) if right.allowed => allowed.push(format!("{id} ({} s ago)", right.age_ms / 1000)),

@@ -29,7 +29,8 @@ impl Doctor {
 
     /// Returns whether HAProxy runs its files, and why its start is unknown if vipd has asked in vain.
     pub(super) async fn loaded(&self) -> (CfgLoadState, Option<HaproxyUptimeError>) {
-        let (config, root) = (self.config(), self.root.clone());
+        let config = self.config();
+        let root = self.root.clone();
         let started = match &config.health.haproxy_socket {
             Some(socket) => Some(vipd_health::start_time(socket).await),
             None => None,
@@ -81,7 +82,8 @@ impl Doctor {
                 return Err(HaproxyFilesError::new("health.haproxy_socket is not set", remedy));
             }
         };
-        let (config, root) = (self.config(), self.root.clone());
+        let config = self.config();
+        let root = self.root.clone();
         let detection = tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
         Ok(proto::HaproxyFiles { problem, detection_ms: millis(detection.await.unwrap_or(Duration::MAX)) })
     }

@@ -127,7 +127,8 @@ impl Doctor {
     }
 
     fn unread_notices(&self) -> Option<proto::Problem> {
-        let (me, why) = (&self.config().member, self.notices_problem.borrow().clone()?);
+        let me = &self.config().member;
+        let why = self.notices_problem.borrow().clone()?;
         let problem =
             proto::Problem::new(ProblemKind::NoticesUnread, format!("{me} cannot read AWS's notices"));
         let remedy = "let vipd reach the instance metadata service, or set aws.read_notices = false";
@@ -209,7 +210,8 @@ impl Doctor {
     }
 
     async fn observe_ec2(&self, place: &Ec2Context, members: &[proto::Member]) -> ec2::Ec2SetupObservation {
-        let (cloud, stamp) = (&place.cloud, self.stamp());
+        let cloud = &place.cloud;
+        let stamp = self.stamp();
         let (tables, unmanaged, seen) =
             tokio::join!(cloud.survey(stamp), cloud.unmanaged_tables(stamp), self.look_at_interfaces(place));
         ec2::Ec2SetupObservation {
@@ -339,7 +341,8 @@ impl Doctor {
         let name = config.member.as_str();
         let mut me = status.members.iter().find(|m| m.name == name).cloned().unwrap_or_default();
         let rules = self.loop_rules.borrow().clone();
-        let (witness, private_ips) = (me.witness, private_ips(&me));
+        let witness = me.witness;
+        let private_ips = private_ips(&me);
         let of_host = async {
             let network = network(&config).await;
             let mut all =
@@ -509,7 +512,8 @@ impl MemberExaminer for Doctor {
 
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts> {
         Box::pin(async move {
-            let (root, config) = (self.root.clone(), self.config());
+            let root = self.root.clone();
+            let config = self.config();
             // Ignore an error here, because this member's examination already reports it.
             let network = network(&config).await.unwrap_or_default();
             let list = move || service_ports::describe(&root, &network, &config);

@@ -182,7 +182,9 @@ fn parse_on_worker(
 ) -> HaproxyCfgFiles {
     static WORKER: LazyLock<BackgroundWorker> = LazyLock::new(BackgroundWorker::default);
     if total_bytes(versions) >= LARGE_BYTES {
-        let (root, launch, versions) = (root.clone(), launch.clone(), versions.to_vec());
+        let root = root.clone();
+        let launch = launch.clone();
+        let versions = versions.to_vec();
         if let Some(files) = WORKER.run_blocking(move || parse(&root, &launch, &versions)) {
             return files;
         }

@@ -161,7 +161,8 @@ impl HealthBoard {
     /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
     /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<HaproxyReading>, is_too_large: bool) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         state.is_too_large = is_too_large;
         if let Some(HaproxyReading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
             state.unread_since = None;
@@ -344,7 +345,8 @@ mod tests {
 
     #[test]
     fn only_a_lingering_old_process_is_reported() {
-        let (mut processes, start) = (SecondHaproxyDetector::default(), Instant::now());
+        let mut processes = SecondHaproxyDetector::default();
+        let start = Instant::now();
         for (second, checked, newest, both) in [
             (0, 1, 1, None),
             // During a reload, either the probe or the reading reaches the new process first. That brief mismatch is

@@ -255,8 +255,8 @@ impl HealthCheckRunner {
             self.judge.note(probe);
             failing_since = self.judge.assessment().is_unhealthy().then(|| failing_since.unwrap_or(started));
             let failing = failing_since.map_or_default(|since| since.elapsed());
-            let (assessment, spread) =
-                (self.check.assessment(&self.judge, failing), self.judge.spread(self.interval));
+            let assessment = self.check.assessment(&self.judge, failing);
+            let spread = self.judge.spread(self.interval);
             let has_lost_socket = matches!(self.check, BuiltInCheck::Socket(_)) && self.judge.is_dead();
             let holds_connection = matches!(&self.check, BuiltInCheck::Http(http) if http.holds_connection());
             let entry =

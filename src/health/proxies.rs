@@ -118,7 +118,8 @@ impl StatsInterpreter {
         let pending = UncheckedBackends::of(&overview, servers);
         let StatsOverview { info, mut proxies } = overview;
         let info = &ShowInfoResponse(&info);
-        let (load, no_slot) = (load::load(info, &proxies), load::used_up(info, &proxies));
+        let load = load::load(info, &proxies);
+        let no_slot = load::used_up(info, &proxies);
         let delay = load::delay(info, &proxies, servers);
         let is_shown = |name: &str| self.required.contains(name) && !pending.unchecked.contains(name);
         let sample = ServiceCountsSample::of(info, &proxies, servers, is_shown);
@@ -183,7 +184,8 @@ impl StatsInterpreter {
         pending: &UncheckedBackends,
         proxies: &mut Vec<ProxyStats>,
     ) -> BTreeSet<String> {
-        let (mut before, mut unknown) = (std::mem::take(&mut self.known), BTreeSet::new());
+        let mut before = std::mem::take(&mut self.known);
+        let mut unknown = BTreeSet::new();
         for backend in proxies.iter_mut().filter(|proxy| !proxy.is_frontend) {
             let earlier = before
                 .remove(&backend.name)

@@ -90,8 +90,8 @@ impl TrafficMeter {
         self.frontends.retain(|name, _| sample.frontends.contains_key(name));
         // A new process counts from zero, or from the values in a `stats-file`.
         if let Some(before) = self.previous.take().filter(|before| before.pid == pid) {
-            let (corrections, checked) =
-                (Self::corrections(&before, &sample), self.own_checks(&before, now, proxies));
+            let corrections = Self::corrections(&before, &sample);
+            let checked = self.own_checks(&before, now, proxies);
             for proxy in proxies {
                 let Some(growth) = before.growth_of(proxy) else { continue };
                 let is_unexplained = if proxy.is_frontend {

@@ -260,7 +260,8 @@ mod tests {
                 .map(|(port, state)| DeclaredServicePart::new(ServicePart::Port(*port), *state))
                 .collect()
         };
-        let (lacking, served) = (ServicePartState::Lacking(PartFault::Unbound), ServicePartState::Served);
+        let lacking = ServicePartState::Lacking(PartFault::Unbound);
+        let served = ServicePartState::Served;
         let own = list(&[(2, lacking), (3, lacking), (4, served), (5, lacking), (7, lacking), (9, lacking)]);
         let other = list(&[(1, served), (2, served), (3, lacking), (4, served), (6, served), (7, served)]);
         assert_eq!(

@@ -79,7 +79,8 @@ mod tests {
         ];
         for left in texts {
             for right in texts {
-                let (ours, theirs) = (SharedText::new(left), SharedText::new(right));
+                let ours = SharedText::new(left);
+                let theirs = SharedText::new(right);
                 assert_eq!(
                     (ours.cmp(&theirs), ours == theirs),
                     (left.cmp(right), left == right),

@@ -221,7 +221,9 @@ impl BlackholeRuleInstaller {
     }
 
     fn of_vipd(&self, message: &RuleMessage) -> Option<BlackholeRule> {
-        let (mut vip, mut interface, mut marked) = (None, String::new(), false);
+        let mut vip = None;
+        let mut interface = String::new();
+        let mut marked = false;
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Destination(ip) => vip = self.vips.iter().find(|v| v.ip() == *ip).copied(),
@@ -246,7 +248,8 @@ fn outside(links: Vec<NetworkLink>, gateways: &BTreeSet<u32>) -> impl Iterator<I
 /// first.
 pub async fn outside_interfaces() -> Result<Vec<String>, NetlinkError> {
     ask(|handle| async move {
-        let (mut links, routes) = (list_links(&handle).await?, list_routes(&handle).await?);
+        let mut links = list_links(&handle).await?;
+        let routes = list_routes(&handle).await?;
         let default = default_interface(&routes);
         links.sort_by_key(|link| (Some(link.index) != default, link.index));
         Ok(outside(links, &gateways(&routes)).collect())
@@ -260,7 +263,8 @@ fn default_interface(routes: &[RouteMessage]) -> Option<u32> {
         route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN
     };
     let metric_and_interface = |route: &RouteMessage| {
-        let (mut metric, mut interface) = (0, None);
+        let mut metric = 0;
+        let mut interface = None;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Priority(priority) => metric = *priority,

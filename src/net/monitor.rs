@@ -169,7 +169,8 @@ mod tests {
             message
         });
         let mut links = LinkChangeMonitor::of(Box::pin(changes));
-        let (end, mut count) = (Instant::now() + Duration::from_secs(10), 0);
+        let end = Instant::now() + Duration::from_secs(10);
+        let mut count = 0;
         while links.next().await && Instant::now() < end {
             links.sweep();
             let began = Instant::now();

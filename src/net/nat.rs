@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn unreadable_legacy_tables_may_have_nat() {
         let denied = || Err(io::ErrorKind::PermissionDenied.into());
-        let (loaded, absent) = (Path::new("/"), Path::new("/sys/module/absent"));
+        let loaded = Path::new("/");
+        let absent = Path::new("/sys/module/absent");
         assert!(has_legacy_nat(denied(), loaded) && !has_legacy_nat(denied(), absent));
         assert!(has_legacy_nat(Ok("filter\nnat\n".into()), absent));
         assert!(!has_legacy_nat(Ok("filter\n".into()), loaded));

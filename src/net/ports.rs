@@ -151,7 +151,8 @@ fn clients(served: &[IpAddr]) -> io::Result<ClientsByPort> {
     let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;
     sock_diag::list(states, |socket| {
         let id = &socket.header.socket_id;
-        let (local, remote) = (id.source_address.to_canonical(), id.destination_address.to_canonical());
+        let local = id.source_address.to_canonical();
+        let remote = id.destination_address.to_canonical();
         if served.contains(&local) && remote != local && !remote.is_loopback() {
             found.entry(id.source_port).or_default().insert(SocketAddr::new(remote, id.destination_port));
         }

@@ -206,7 +206,8 @@ pub async fn links(handle: &NetlinkHandle) -> Result<Vec<LinkMessage>, rtnetlink
 pub async fn list_links(handle: &NetlinkHandle) -> Result<Vec<NetworkLink>, NetlinkError> {
     let mut found = Vec::new();
     for message in links(handle).await.map_err(|e| NetlinkOperation::ListLinks.failed(e))? {
-        let (mut name, mut is_virtual) = (None, false);
+        let mut name = None;
+        let mut is_virtual = false;
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(text) => name = Some(text),

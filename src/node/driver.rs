@@ -358,7 +358,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
 
     /// Whether the published readiness is stale. Time alone can change it, for example when a lease expires.
     fn is_readiness_outdated(&self, now: vipd_model::Time) -> bool {
-        let (shown, view) = (self.readiness.borrow(), self.status_view());
+        let shown = self.readiness.borrow();
+        let view = self.status_view();
         (shown.is_ready, shown.is_owner) != (view.has_quorum(), self.engine.is_owner_with_lease(now))
             || shown.not_in_service != view.not_in_service()
             || self.was_quarantined_when_published != view.is_quarantined
@@ -438,7 +439,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 self.adapters.gate.set(permit);
             }
             Effect::Propose(command) => {
-                let (consensus, events) = (self.adapters.consensus.clone(), self.adapters.events.clone());
+                let consensus = self.adapters.consensus.clone();
+                let events = self.adapters.events.clone();
                 let deadline = self.engine.commit_wait();
                 runtime::spawn(async move {
                     tracing::debug!(%command, "propose");
@@ -496,14 +498,16 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     where
         Attempt: Future<Output = Result<(), NetlinkError>> + Send + 'static,
     {
-        let (change, events) = (change(self.adapters.addresses.clone()), self.adapters.events.clone());
+        let change = change(self.adapters.addresses.clone());
+        let events = self.adapters.events.clone();
         runtime::spawn(async move {
             let _ = events.send(address_event(vip, change.await)).await;
         });
     }
 
     fn renew_address(&self, vip: Vip) {
-        let (net, renewals) = (self.adapters.addresses.clone(), Arc::clone(&self.renewal_faults));
+        let net = self.adapters.addresses.clone();
+        let renewals = Arc::clone(&self.renewal_faults);
         runtime::spawn(async move {
             let result = net.renew(vip).await;
             let mut faults = renewals.lock();
@@ -519,7 +523,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn change_membership(&self, change: MembershipChange) {
-        let (consensus, events) = (self.adapters.consensus.clone(), self.adapters.events.clone());
+        let consensus = self.adapters.consensus.clone();
+        let events = self.adapters.events.clone();
         runtime::spawn(async move {
             let outcome = consensus.change_membership(change).await;
             // Send the new membership before the outcome, so that `status` already shows it when the operator gets the
@@ -535,8 +540,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn read_routes(&self) {
-        let (cloud, events, stamp) =
-            (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
+        let cloud = Arc::clone(&self.adapters.cloud);
+        let events = self.adapters.events.clone();
+        let stamp = self.stamp();
         let asked = clock::now();
         // Use the time at which `step` requested the read as its start time. The engine and the driver share a clock.
         let asked_of = self.engine.read_started_at().unwrap_or(asked);
@@ -549,8 +555,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn read_zones(&self) {
-        let (cloud, events, stamp) =
-            (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
+        let cloud = Arc::clone(&self.adapters.cloud);
+        let events = self.adapters.events.clone();
+        let stamp = self.stamp();
         runtime::spawn(async move {
             let result = cloud.read_zones(stamp).await;
             let _ = events.send(Event::ZonesRead(result)).await;
@@ -558,8 +565,10 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn swap(&self, swap: RouteSwap, permit: Permit) {
-        let (cloud, gate) = (Arc::clone(&self.adapters.cloud), Arc::clone(&self.adapters.gate));
-        let (events, metrics) = (self.adapters.events.clone(), self.adapters.metrics.clone());
+        let cloud = Arc::clone(&self.adapters.cloud);
+        let gate = Arc::clone(&self.adapters.gate);
+        let events = self.adapters.events.clone();
+        let metrics = self.adapters.metrics.clone();
         runtime::spawn(async move {
             let epoch = permit.epoch();
             let call = cloud.swap(swap.clone(), permit, Arc::clone(&gate));
@@ -581,8 +590,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn dry_run(&self, swap: RouteSwap) {
-        let (cloud, events, stamp) =
-            (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
+        let cloud = Arc::clone(&self.adapters.cloud);
+        let events = self.adapters.events.clone();
+        let stamp = self.stamp();
         runtime::spawn(async move {
             let result = cloud.dry_run(swap.clone(), stamp).await;
             if let Err(error) = &result {

@@ -100,7 +100,9 @@ async fn fetch_page(
     let answer =
         consensus.send_to_member(member, request, &OperatorIdentity::default(), FETCH_TIMEOUT).await.ok()?;
     let DelegatedResponse::RevocationList(lists) = answer else { return None };
-    let (credentials, member, offer) = (Arc::clone(credentials), member.clone(), offer.clone());
+    let credentials = Arc::clone(credentials);
+    let member = member.clone();
+    let offer = offer.clone();
     // Verifying the lists and every open connection must not delay the heartbeats.
     background::spawn(move || credentials.take_lists(&member, &offer, lists)).await.ok()
 }
@@ -110,7 +112,8 @@ pub async fn keep_saved(credentials: Arc<TlsCredentials>, data_dir: PathBuf) {
     let mut changes = credentials.changes();
     let mut fault = FaultLogLimiter::default();
     loop {
-        let (credentials, directory) = (Arc::clone(&credentials), data_dir.clone());
+        let credentials = Arc::clone(&credentials);
+        let directory = data_dir.clone();
         if let Err(error) = background::spawn(move || credentials.save_lists(&directory)).await.flatten() {
             if fault.failed(&error.kind().to_string()) {
                 let directory = data_dir.display();

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_ping_needs_progress_of_the_driver() {
-        let (pulse, mut watch) = (EventLoopCounter::default(), WatchdogProgressCheck::default());
+        let pulse = EventLoopCounter::default();
+        let mut watch = WatchdogProgressCheck::default();
         assert!(watch.may_ping(pulse.iterations()), "no driver yet");
         assert!(watch.may_ping(pulse.iterations()), "no driver yet");
         pulse.increment();

@@ -253,7 +253,8 @@ impl ObservedHosts {
     fn note_stray(&mut self, stray: StrayHost, now: Time) {
         self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_MEMORY);
         let known = self.strays.get(&stray.member).map(|(_, known)| known.kind);
-        let (member, source) = (&stray.member, stray.source.map(tracing::field::display));
+        let member = &stray.member;
+        let source = stray.source.map(tracing::field::display);
         match stray.kind {
             kind if known == Some(kind) => {}
             StrayHostKind::Unconfirmed if known.is_some() => return,

@@ -447,7 +447,9 @@ impl ProtoConvertible for VoteResponse<TypeConfig> {
 /// bracket or an opening brace. The values are counted without parsing, because parsing can expand three bytes of JSON
 /// into sixty bytes of memory.
 fn count_json_values(json: &[u8]) -> usize {
-    let (mut count, mut in_text, mut escaped) = (1, false, false);
+    let mut count = 1;
+    let mut in_text = false;
+    let mut escaped = false;
     for byte in json {
         match byte {
             _ if escaped => escaped = false,

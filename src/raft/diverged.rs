@@ -284,7 +284,8 @@ mod tests {
             let leader = proto::LeadersState { term, last_log_index, applied, checksum, checksum_version };
             compare(FollowerLogPosition { term: 4, applied_index: 10 }, &own, &leader)
         };
-        let (same, ours) = (checksum(&own), CHECKSUM_VERSION);
+        let same = checksum(&own);
+        let ours = CHECKSUM_VERSION;
         assert_eq!(compared(4, 10, 10, same, ours), LedgerComparison::Same);
         assert_eq!(compared(4, 10, 10, !same, ours + 1), LedgerComparison::Same);
         assert_eq!(compared(4, 12, 9, !same, ours), LedgerComparison::Unknown);
@@ -310,7 +311,8 @@ mod tests {
     fn the_checksum_of_a_log_is_pinned() {
         let phases = serde_json::to_value(vipd_engine::ledger::MovePhases::default()).unwrap();
         let moves = (1..=300_u64).flat_map(|term| {
-            let (member, epoch) = (["a", "b", "c"][term as usize % 3], 2 * term - 1);
+            let member = ["a", "b", "c"][term as usize % 3];
+            let epoch = 2 * term - 1;
             [
                 json!({"type": "claim", "member": member, "term": term, "at": 1000 * term, "routes": []}),
                 json!({"type": "moved", "term": term, "epoch": epoch, "phases": phases, "total_us": 1, "in_sync": true, "request_ids": []}),

@@ -200,7 +200,8 @@ pub(super) async fn send_hello(
         member: shared.name.to_string(),
         incarnation: shared.incarnation.0,
     };
-    let (name, address) = (member.name.as_str(), &member.peer);
+    let name = member.name.as_str();
+    let address = &member.peer;
     shared
         .connections
         .call(name, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.hello(request).await })
@@ -224,7 +225,8 @@ async fn found_cluster(
                 to_incarnation: incarnation.0,
                 members: format_member_list(&shared.configured_members),
             };
-            let (to, address) = (name.as_str(), &member.peer);
+            let to = name.as_str();
+            let address = &member.peer;
             let call = shared
                 .connections
                 .call(to, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.form(request).await });

@@ -93,7 +93,8 @@ pub(super) async fn admit(
 ) -> Result<(), ClusterJoinError> {
     shared.raft.get().filter(|r| r.is_leader()).ok_or(ClusterJoinError::NotLeader)?;
     shared.check_same_cluster(&request)?;
-    let (name, newcomer) = (truncate(&request.member), Incarnation(request.incarnation));
+    let name = truncate(&request.member);
+    let newcomer = Incarnation(request.incarnation);
     let of_name: Vec<(Incarnation, MembershipNode)> =
         shared.nodes().into_iter().filter(|(_, node)| node.name == name).collect();
     let voter = of_name.iter().find(|(id, _)| change::is_voter(shared, *id));

@@ -183,7 +183,8 @@ impl SharedRaftState {
 
     /// Calls `decide` with what the fence needs to know for a vote or a campaign.
     fn with_local_voter<T>(&self, decide: impl FnOnce(&LocalVoter<'_>) -> T) -> T {
-        let (permit, promise) = (self.gate.current(), self.promise.lock());
+        let permit = self.gate.current();
+        let promise = self.promise.lock();
         decide(&LocalVoter {
             now: clock::now(),
             promise: &promise,
@@ -334,7 +335,8 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
     /// Discovers an existing cluster or founds a new one, then starts Raft. While there is no cluster, it waits and logs
     /// the reason.
     pub async fn start(self) -> Result<Consensus, RaftStartError> {
-        let (shared, mut log) = (self.shared, self.log);
+        let shared = self.shared;
+        let mut log = self.log;
         let fresh = shared.store.is_fresh();
         // Persist the longest lease duration before granting any lease, because it determines the length of the
         // quarantine after the next start (FENCING.md, hole 3).

@@ -378,8 +378,10 @@ pub(super) async fn maintain_lifeline(shared: Arc<SharedRaftState>) {
             opened = open(&shared, &followed) => {
                 not_before = (followed.term, clock::now() + REOPEN_PAUSE);
                 if let Some(end) = opened {
-                    let (now, renewal) = (clock::now(), shared.connections.renewal);
-                    let (renew, ends) = (now + renewal.lifeline, now + renewal.max_age);
+                    let now = clock::now();
+                    let renewal = shared.connections.renewal;
+                    let renew = now + renewal.lifeline;
+                    let ends = now + renewal.max_age;
                     line = Some(LifelineToLeader { term: followed.term, renew_at: renew, close_at: ends, connection: end });
                 }
             }

@@ -175,9 +175,13 @@ impl PeerDialer for GrpcDialer {
         // The scheme is always `http`, because TLS is handled by our connector and not by tonic.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?;
         let whom = ExpectedPeer::Member(member.parse().map_err(|_| wrong())?);
-        let (transport, address, closed_at) = (self.transport.clone(), address.to_owned(), self.closing_age);
+        let transport = self.transport.clone();
+        let address = address.to_owned();
+        let closed_at = self.closing_age;
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (transport, whom, address) = (transport.clone(), whom.clone(), address.clone());
+            let transport = transport.clone();
+            let whom = whom.clone();
+            let address = address.clone();
             async move {
                 let wire = transport.connect(whom, &address, CONNECT_TIMEOUT).await?;
                 Ok::<_, TransportConnectError>(TokioIo::new(CorkedStream::new(AgeLimitedStream::new(
@@ -208,7 +212,8 @@ impl PeerDialer for GrpcDialer {
             .parse()
             .map(ExpectedPeer::Member)
             .map_err(|_| PeerCallError::InvalidAddress(address.to_owned()));
-        let (transport, address) = (self.transport.clone(), address.to_owned());
+        let transport = self.transport.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             let wire = transport.connect(whom?, &address, CONNECT_TIMEOUT).await?;
             Ok(lifeline::establish(wire, greeting).await?)
@@ -255,7 +260,8 @@ impl PeerConnectionPool {
     fn connect(&self, member: &str, address: &str) -> Result<PooledPeerConnection, PeerCallError> {
         let client = self.dialer.client(member, address)?;
         let now = clock::now();
-        let (renew, ends) = (now + self.renewal.grpc, now + self.renewal.max_age);
+        let renew = now + self.renewal.grpc;
+        let ends = now + self.renewal.max_age;
         Ok(PooledPeerConnection {
             member: member.to_owned(),
             client,
@@ -326,7 +332,8 @@ impl PeerConnectionPool {
     /// handshake. Calls in progress finish on the old connection.
     async fn renew(self, member: String, address: String) {
         let Ok(slot) = self.connect(&member, &address) else { return };
-        let (mut client, greeting) = (slot.client.clone(), self.greeting.clone());
+        let mut client = slot.client.clone();
+        let greeting = self.greeting.clone();
         if !matches!(runtime::timeout(RENEW_DEADLINE, client.hello(greeting)).await, Ok(Ok(_))) {
             return tracing::debug!(%member, "an old connection could not be renewed");
         }

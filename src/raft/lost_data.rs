@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_loss_ends_when_the_member_has_joined_again() {
-        let (lost, now) = (DataLossTracker::default(), Time::from_millis(0));
+        let lost = DataLossTracker::default();
+        let now = Time::from_millis(0);
         let listing = |id| {
             [(Incarnation(id), MembershipNode { name: "az-b".into(), ..MembershipNode::default() })].into()
         };

@@ -59,7 +59,8 @@ fn unreachable(error: impl ToString) -> RPCError<TypeConfig> {
 
 /// Refuses an answer whose vote is too many terms ahead, because openraft would adopt that vote.
 fn check_term(mine: &Vote, theirs: &Vote) -> RaftRpcResult<()> {
-    let (own, term) = (mine.leader_id.term, theirs.leader_id.term);
+    let own = mine.leader_id.term;
+    let term = theirs.leader_id.term;
     if is_term_plausible(own, term) {
         Ok(())
     } else {
@@ -160,7 +161,8 @@ impl RaftPeerNetwork {
         rpc: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
     ) -> RaftRpcResult<AppendResult<TypeConfig>> {
-        let (vote, term) = (rpc.vote, Term(rpc.vote.leader_id.term));
+        let vote = rpc.vote;
+        let term = Term(rpc.vote.leader_id.term);
         if self.shared.contact_times.are_heartbeats_paused(term) {
             return Err(unreachable("this leader has no lease, and lets the others elect"));
         }

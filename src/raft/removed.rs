@@ -118,7 +118,8 @@ impl SharedRaftState {
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let includes_me = |m: &StoredMembership| m.nodes().any(|(id, _)| *id == self.incarnation.0);
-            let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
+            let effective = &metrics.membership_config;
+            let committed = &metrics.committed_membership_config;
             let included = includes_me(effective).then(|| membership_version(effective));
             let excluded = (!includes_me(committed)).then(|| membership_version(committed));
             (included, excluded)
@@ -202,7 +203,8 @@ impl SharedRaftState {
         let (members, included, am_in, committed_at) = {
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
-            let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
+            let effective = &metrics.membership_config;
+            let committed = &metrics.committed_membership_config;
             // Check the committed membership too, because the effective (latest) one might never be committed.
             let nodes = || effective.nodes().chain(committed.nodes());
             let members: BTreeSet<_> = nodes().map(|(id, _)| Incarnation(*id)).collect();

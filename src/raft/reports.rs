@@ -196,7 +196,8 @@ fn millis(took: Duration) -> f64 {
 /// reports to the others.
 pub(super) async fn run(shared: Arc<SharedRaftState>) {
     let mut calls = FuturesUnordered::new();
-    let (mut due, mut called) = (BTreeMap::new(), BTreeSet::new());
+    let mut due = BTreeMap::new();
+    let mut called = BTreeSet::new();
     let mut next_round = clock::now() + REPORT_INTERVAL;
     loop {
         tokio::select! {

@@ -191,7 +191,8 @@ impl SharedRaftState {
 
     /// Records that the sender of `request` has lost its data, if it uses a voter's name.
     pub(super) fn note_lost_data(&self, request: &proto::JoinRequest) {
-        let (nodes, id) = (self.nodes(), Incarnation(request.incarnation));
+        let nodes = self.nodes();
+        let id = Incarnation(request.incarnation);
         let listed = nodes.iter().find(|(_, node)| node.name == request.member);
         let loss = if request.reverted { DataLossKind::Restored } else { DataLossKind::Emptied };
         if let Some((listed, _)) = listed
@@ -213,8 +214,8 @@ pub(super) fn are_older_copies_needed(shared: &SharedRaftState, request: &proto:
         return false;
     }
     let now = clock::now();
-    let (lost, heard) =
-        (shared.lost_data.recent(now, &shared.nodes()), shared.reports.watch_received().borrow().clone());
+    let lost = shared.lost_data.recent(now, &shared.nodes());
+    let heard = shared.reports.watch_received().borrow().clone();
     let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
     let mut intact = BTreeSet::from([shared.incarnation]);
     for (id, node) in
@@ -261,7 +262,8 @@ pub(super) fn allow_start_over(
 ) -> Result<(), ClusterJoinError> {
     shared.raft.get().filter(|raft| raft.is_leader()).ok_or(ClusterJoinError::NotLeader)?;
     shared.check_same_cluster(request)?;
-    let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
+    let name = truncate(&request.member);
+    let old = Incarnation(request.incarnation);
     if !has_majority_without_old(shared, &[old].into()) {
         return Err(ClusterJoinError::NoMajorityWithout(name));
     }

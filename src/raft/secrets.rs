@@ -56,9 +56,11 @@ mod tests {
 
     #[test]
     fn secrets_survive_restarts_but_not_downgrades() {
-        let (here, there) = (TunnelSecrets::default(), TunnelSecrets::default());
+        let here = TunnelSecrets::default();
+        let there = TunnelSecrets::default();
         let known = || here.watch().borrow().values().copied().collect::<Vec<_>>();
-        let (old, new) = (TunnelSecret::new([1; 16]), TunnelSecret::new([2; 16]));
+        let old = TunnelSecret::new([1; 16]);
+        let new = TunnelSecret::new([2; 16]);
         here.restore([("b".parse().unwrap(), old)].into());
         here.learn("b", there.encode_own().as_deref());
         assert_eq!(known(), [old], "b has not replaced its rules yet");

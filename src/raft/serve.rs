@@ -167,7 +167,8 @@ impl PeerService {
         if let (Some(envelope), Some(vote)) = (envelope, vote)
             && envelope.from != vote.voted_for
         {
-            let (from, named) = (Incarnation(envelope.from), Incarnation(vote.voted_for));
+            let from = Incarnation(envelope.from);
+            let named = Incarnation(vote.voted_for);
             return Err(refused(format!("{from} speaks in the name of {named}")));
         }
         let own = raft.server_metrics().borrow_watched().vote.leader_id.term;
@@ -297,7 +298,8 @@ impl Peer for PeerService {
         }
         // The promise starts when the append arrives. The leader's lease started when the append was sent, so the lease
         // expires before the promise.
-        let (came, term) = (clock::now(), Term(rpc.vote.leader_id.term));
+        let came = clock::now();
+        let term = Term(rpc.vote.leader_id.term);
         let leader = Incarnation(rpc.vote.leader_id.voted_for);
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
@@ -320,7 +322,8 @@ impl Peer for PeerService {
         let (principal, request) = split_request(request)?;
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         self.check_may_vote()?;
-        let (ended, transfer) = (request.ended_term, request.leadership_transfer);
+        let ended = request.ended_term;
+        let transfer = request.leadership_transfer;
         let mut rpc = VoteRequest::from_proto(request).map_err(malformed)?;
         if transfer {
             // Attribute the transfer to the leader that this voter follows, because openraft waives its lease only for
@@ -354,7 +357,8 @@ impl Peer for PeerService {
         let (principal, request) = split_request(request)?;
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         self.check_may_vote()?;
-        let (ended, transfer) = (request.ended_term, request.leadership_transfer);
+        let ended = request.ended_term;
+        let transfer = request.leadership_transfer;
         let rpc = VoteRequest::from_proto(request).map_err(malformed)?;
         let candidate = rpc.vote;
         let mut response = raft.pre_vote(rpc).await.map_err(internal)?;
@@ -415,7 +419,8 @@ impl Peer for PeerService {
         let Some(node) = self.0.node(from).filter(|node| node.name == member.name) else {
             return Err(refused(format!("{from} is not {} in this cluster", member.name)));
         };
-        let (clones, now) = (&self.0.clone_detector, clock::now());
+        let clones = &self.0.clone_detector;
+        let now = clock::now();
         let mine = if clones.accept_report((from, &node), &request, source, now) {
             self.0.reports.secrets.learn(&node.name, request.tunnel_secret.as_deref());
             self.0.reports.exchange(member).map_err(|error| {

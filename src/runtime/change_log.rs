@@ -83,7 +83,8 @@ mod tests {
         for first_is_good in [false, true] {
             let mut log = ChangeLogLimiter::default();
             for second in 0..180 {
-                let (now, is_good) = (Time::from_millis(second * 1000), (second % 2 == 0) == first_is_good);
+                let now = Time::from_millis(second * 1000);
+                let is_good = (second % 2 == 0) == first_is_good;
                 if is_good {
                     log.observe_good(now, &"good");
                 } else {

@@ -135,7 +135,8 @@ mod armed {
     fn note(name: &str, action: &str, hit: u64, what: &str) {
         let Some(dir) = DIR.as_ref() else { return };
         // The lab compares this time with its own, so it has to come from a clock that processes share.
-        let (pid, at) = (std::process::id(), clock::KernelClock::Boottime.read());
+        let pid = std::process::id();
+        let at = clock::KernelClock::Boottime.read();
         let line = format!(
             "{{\"point\":\"{name}\",\"action\":\"{action}\",\"hit\":{hit},\"what\":\"{what}\",\
              \"pid\":{pid},\"at_boot_ns\":{at}}}\n"

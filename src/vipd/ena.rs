@@ -17,7 +17,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(15);
 const SEARCH_INTERVAL: Duration = Duration::from_mins(10);
 
 pub async fn export(metrics: Metrics) {
-    let (mut has_counters, mut problem) = (false, None);
+    let mut has_counters = false;
+    let mut problem = None;
     loop {
         let read = ethtool::statistics().await;
         match read.as_ref().err().filter(|error| problem != Some(error.kind())) {

@@ -30,7 +30,9 @@ pub async fn watch(
     let mut valid: Option<ValidatedFiles> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (path, credentials, known) = (path.clone(), credentials.clone(), valid.take());
+        let path = path.clone();
+        let credentials = credentials.clone();
+        let known = valid.take();
         // Read on another thread, so that a hung file system does not stop the heartbeats.
         let look = tokio::task::spawn_blocking(move || {
             if let Some(credentials) = &credentials {

@@ -146,7 +146,8 @@ async fn open_store(
     // error, so that the call can be retried.
     let is_open = Arc::new(AtomicBool::new(false));
     let open = || {
-        let (is_open, log_queue) = (Arc::clone(&is_open), log_queue.clone());
+        let is_open = Arc::clone(&is_open);
+        let log_queue = log_queue.clone();
         let on_fatal = Arc::new(move |cause: &str| {
             if is_open.load(Ordering::Relaxed) {
                 on_fatal(cause, &log_queue);
@@ -336,7 +337,8 @@ impl Daemon {
         starting: StartingConsensus<RaftStore>,
         doctor: &Doctor,
     ) -> anyhow::Result<ClusterHandles> {
-        let (config, waits) = (&self.config, starting.wait_reason());
+        let config = &self.config;
+        let waits = starting.wait_reason();
         let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
         // This cannot fail, because nothing else sets `place`.
@@ -383,8 +385,9 @@ impl Daemon {
         found: &ClusterHandles,
         doctor: Arc<Doctor>,
     ) -> watch::Receiver<Vec<UnmanagedRoute>> {
-        let (config, cloud, stamp) =
-            (|| self.active_config.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
+        let config = || self.active_config.subscribe();
+        let cloud = || Arc::clone(&found.cloud);
+        let stamp = || self.stamp.subscribe();
         let may_serve = !self.config.is_witness();
         tokio::spawn(notices::watch(config(), self.events.clone(), doctor.notices_problem.clone()));
         if let Some(eni) = found.local_host.eni.clone() {
@@ -458,7 +461,8 @@ impl Daemon {
         path: &Path,
         signals: &mut StopSignals,
     ) -> anyhow::Result<()> {
-        let (raft_ended, abandoned) = (tokio::spawn(consensus.watch()), consensus.wait_until_abandoned());
+        let raft_ended = tokio::spawn(consensus.watch());
+        let abandoned = consensus.wait_until_abandoned();
         let now = StepTime { time: clock::now(), wall: clock::wall() };
         let engine = Engine::new(settings(&self.config, consensus.incarnation(), &local_host), now);
         tokio::spawn(watch_ipv6(
@@ -472,7 +476,8 @@ impl Daemon {
         consensus.hold_elections(false);
         tokio::spawn(timeline::exchange::run(self.timeline.clone(), consensus.clone()));
         let (stop_tx, stop) = watch::channel(None);
-        let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
+        let health = doctor.health.clone();
+        let interface = addresses.watch_interface();
         // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also
         // notices health changes that happened before this point.
         let inputs = DriverInputs {

@@ -54,7 +54,9 @@ impl PrivateIpTask {
     }
 
     async fn run(mut self, reported: watch::Sender<()>) {
-        let (mut assigned, mut carried, mut problem) = (Err(String::new()), None, None);
+        let mut assigned = Err(String::new());
+        let mut carried = None;
+        let mut problem = None;
         let config = Arc::clone(&self.config.borrow().config);
         let mut pairs = read_pairs(&config).await;
         loop {

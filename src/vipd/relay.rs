@@ -41,7 +41,8 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
     let rest = RelayCleanup { kernel: Arc::default(), plan: planned.clone() };
-    let (own, secret) = (config.own(), load_secrets(config, consensus)?);
+    let own = config.own();
+    let secret = load_secrets(config, consensus)?;
     let mut host = RelayHostSettings {
         cluster: config.cluster.clone(),
         member: own.name.clone(),
@@ -59,12 +60,15 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
         tokio::spawn(async move { remove(kernel.close()).await });
         return Ok(RelayHandles { plan, view, cleanup: rest });
     }
-    let (consensus, gate, made) = (consensus.clone(), Arc::clone(gate), Arc::clone(&rest.kernel));
+    let consensus = consensus.clone();
+    let gate = Arc::clone(gate);
+    let made = Arc::clone(&rest.kernel);
     tokio::spawn(async move {
         if host.address.ip().is_unspecified() {
             host.address = own_address(&own.peer, &found).await;
         }
-        let (address, kernel) = (host.address, made.get_or_init(|| KernelRelay::new(host)).clone());
+        let address = host.address;
+        let kernel = made.get_or_init(|| KernelRelay::new(host)).clone();
         RelayTask { me: own.name, address, secret, consensus, gate, kernel, plan: planned, view: found }
             .run()
             .await;
@@ -77,7 +81,8 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
 fn load_secrets(config: &Config, consensus: &Consensus) -> anyhow::Result<TunnelSecret> {
     let file =
         TunnelSecretFile::open(&config.data_dir, &config.member).context("drawing the tunnel's secret")?;
-    let (own, secrets) = (file.own, &consensus.reports().secrets);
+    let own = file.own;
+    let secrets = &consensus.reports().secrets;
     secrets.restore(file.others.clone());
     tokio::spawn(file.keep_saved(secrets.watch()));
     Ok(own)

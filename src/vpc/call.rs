@@ -166,7 +166,8 @@ impl Intercept for Ec2CallInterceptor {
         }
         let bytes = context.response().body().bytes().unwrap_or_default().trim_ascii();
         let begin = String::from_utf8_lossy(bytes.get(..ROOT_WITHIN).unwrap_or(bytes));
-        let (root, end) = (format!("<{}Response", self.action), format!("</{}Response>", self.action));
+        let root = format!("<{}Response", self.action);
+        let end = format!("</{}Response>", self.action);
         if begin.contains(&root) && bytes.ends_with(end.as_bytes()) {
             return Ok(());
         }

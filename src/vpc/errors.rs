@@ -137,7 +137,8 @@ impl FailedCallContext<'_> {
         };
         // EC2 appends a long blob that only `aws sts decode-authorization-message` can read.
         let said = message.split("Encoded authorization failure").next().unwrap_or_default();
-        let (code, message) = (short(code), short(said.trim_end()));
+        let code = short(code);
+        let message = short(said.trim_end());
         match code.as_str() {
             _ if is_throttle(&code) => CloudError::Throttled { action },
             "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {

@@ -118,7 +118,8 @@ pub fn ec2(data: &[u8]) {
     let response = FixedResponse { status, body: body.to_vec() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let (ec2, eni) = (response.ec2(), "eni-0a".parse().unwrap());
+        let ec2 = response.ec2();
+        let eni = "eni-0a".parse().unwrap();
         match question % 7 {
             0 => check_swap(&response, &ec2, SwapAction::Replace).await,
             1 => check_swap(&response, &ec2, SwapAction::Create).await,

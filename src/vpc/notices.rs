@@ -30,7 +30,9 @@ pub async fn watch(
     events: mpsc::Sender<Event>,
     problem: watch::Sender<Option<String>>,
 ) {
-    let (mut reader, mut known, mut fault) = (None, LatestHostNotices::default(), FaultLogLimiter::default());
+    let mut reader = None;
+    let mut known = LatestHostNotices::default();
+    let mut fault = FaultLogLimiter::default();
     loop {
         let before = known;
         let result = if config.borrow_and_update().config.aws.read_notices {
@@ -145,7 +147,8 @@ mod tests {
 
     #[test]
     fn each_kind_of_notice_is_read() {
-        let (early, late) = ("2 Jan 2027 09:00:43 GMT", "21 Jan 2027 09:00:00 GMT");
+        let early = "2 Jan 2027 09:00:43 GMT";
+        let late = "21 Jan 2027 09:00:00 GMT";
         for (kind, text, expected) in [
             (
                 SpotInterruption,

@@ -33,7 +33,8 @@ impl FutureOffloader {
         let _cancel = DropGuard::new(&task, |task| *task.future.lock() = None);
         let woken = Arc::new(NotifyWaker::default());
         loop {
-            let (task, waker) = (Arc::clone(&task), Waker::from(Arc::clone(&woken)));
+            let task = Arc::clone(&task);
+            let waker = Waker::from(Arc::clone(&woken));
             let polled = {
                 let _turn = self.turn.lock().await;
                 tokio::task::spawn_blocking(move || task.poll(&waker)).await

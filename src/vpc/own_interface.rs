@@ -30,10 +30,12 @@ pub async fn watch(
     stamp: watch::Receiver<Ec2RequestStamp>,
     read_now: Arc<Notify>,
 ) {
-    let (mut was_ineligible, mut was_unread) = (false, false);
+    let mut was_ineligible = false;
+    let mut was_unread = false;
     loop {
         let in_force = Arc::clone(&config.borrow_and_update().config);
-        let (check, now) = (in_force.aws.source_dest_check, *stamp.borrow());
+        let check = in_force.aws.source_dest_check;
+        let now = *stamp.borrow();
         let finding = match check {
             // A reload may have just set `ignore`, so withdraw any earlier report that this member is ineligible.
             SourceDestCheck::Ignore => was_ineligible.then_some(Ok(None)),

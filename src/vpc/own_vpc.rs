@@ -63,7 +63,8 @@ impl OwnVpc {
             self.learn(ask).await;
         }
         let Some(own) = self.get() else { return found };
-        let (mut managed, mut foreign) = (Vec::new(), ForeignRouteTables::new());
+        let mut managed = Vec::new();
+        let mut foreign = ForeignRouteTables::new();
         for table in found {
             match (only_tagged(&table), table.vpc_id()) {
                 (Some(id), Some(vpc)) if vpc != own => drop(foreign.insert(id, vpc.to_owned())),

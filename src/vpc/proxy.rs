@@ -286,7 +286,9 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
 
 /// Wraps `source` so that the error message includes the proxy's URL.
 fn named(proxy: String, source: ConnectorError) -> ConnectorError {
-    let (is_timeout, is_user, is_io) = (source.is_timeout(), source.is_user(), source.is_io());
+    let is_timeout = source.is_timeout();
+    let is_user = source.is_user();
+    let is_io = source.is_io();
     let kind = source.as_other();
     let by_proxy = Box::new(HttpProxyError { proxy, source });
     match (is_timeout, is_user, is_io) {
@@ -339,8 +341,10 @@ mod tests {
         let proxy = Arc::new(proxy(""));
         let drop_after = |ms: u64| {
             let at = Instant::now().checked_sub(Duration::from_millis(ms)).unwrap();
-            let (begun, longest) = (begin(&proxy), Some(Duration::from_secs(1)));
-            let (proxy, host) = (Arc::clone(&proxy), EC2.to_owned());
+            let begun = begin(&proxy);
+            let longest = Some(Duration::from_secs(1));
+            let proxy = Arc::clone(&proxy);
+            let host = EC2.to_owned();
             drop(EndpointPathAttempt { proxy, host, begun, at, longest, is_over: false });
         };
         drop_after(200);

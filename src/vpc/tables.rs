@@ -37,7 +37,8 @@ pub(super) struct RouteTableSelector {
 
 impl RouteTableSelector {
     pub(super) fn of(config: &AwsConfig) -> Self {
-        let (listed, tag) = (config.route_tables.clone(), config.route_table_tag.clone());
+        let listed = config.route_tables.clone();
+        let tag = config.route_table_tag.clone();
         Self { listed, tag, small_pages: Mutex::default(), vpc: OnceLock::new(), avoid_vpc: Mutex::default() }
     }
 

@@ -32,7 +32,8 @@ pub async fn watch(
 ) {
     loop {
         config.borrow_and_update();
-        let (owns, now) = (gate.current().is_some(), *stamp.borrow());
+        let owns = gate.current().is_some();
+        let now = *stamp.borrow();
         let read =
             if owns { cloud.unmanaged_tables(now).await.map(|tables| tables.routes) } else { Ok(Vec::new()) };
         let for_the_vip = |route: &&UnmanagedRoute| route.concerns(&[]);

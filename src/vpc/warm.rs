@@ -21,7 +21,8 @@ pub async fn keep(
     stamp: watch::Receiver<Ec2RequestStamp>,
 ) {
     loop {
-        let (now, config) = (*stamp.borrow(), Arc::clone(&config.borrow().config));
+        let now = *stamp.borrow();
+        let config = Arc::clone(&config.borrow().config);
         // A witness needs no warm connections, because it never changes a route.
         let connections = if config.is_witness() { 0 } else { config.aws.warm_connections };
         cloud.refresh_addresses().await;

@@ -163,7 +163,8 @@ pub(super) fn aws(
 /// Checks that the number of routes (listed tables times VIPs) is within vipd's limit. Tables that are selected by tag
 /// are counted in `doctor::ec2` instead, because only EC2 knows how many there are.
 pub(super) fn routes(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig, aws: &AwsConfig) {
-    let (tables, vips) = (aws.route_tables.len(), vip.addresses.len());
+    let tables = aws.route_tables.len();
+    let vips = vip.addresses.len();
     let max = ROUTES_MAX.saturating_sub(vip.elastic_ips.len());
     if tables * vips > max {
         let list = inner(&raw.aws).and_then(|aws| aws.route_tables.as_ref());
@@ -191,8 +192,8 @@ fn table_zones(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> BTreeMap<Route
     };
     let mut zones = BTreeMap::new();
     for (table, zone) in &raw.table_zones {
-        let (id, name) =
-            (c.parsed::<RouteTableId>("aws.table_zones", table), c.parsed::<Name>("aws.table_zones", zone));
+        let id = c.parsed::<RouteTableId>("aws.table_zones", table);
+        let name = c.parsed::<Name>("aws.table_zones", zone);
         let (Some(id), Some(name)) = (id, name) else { continue };
         if !is_listed(table) && raw.route_table_tag.is_none() {
             c.refuse(

@@ -53,7 +53,8 @@ pub(super) fn private_ips(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<I
 /// host's interface, but that can be checked only at run time.
 pub(super) fn enough_private_ips(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig) {
     let Some(list) = inner(&raw.aws).and_then(|aws| aws.private_ips.as_ref()) else { return };
-    let (private_ips, elastic_ips) = (list.get_ref().len(), vip.elastic_ips.len());
+    let private_ips = list.get_ref().len();
+    let elastic_ips = vip.elastic_ips.len();
     if private_ips > 0 && private_ips != elastic_ips {
         c.refuse(
             ConfigMistakeReason::PrivateIpCount { private_ips, elastic_ips },

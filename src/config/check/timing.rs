@@ -82,7 +82,8 @@ fn election(
         }
         number
     };
-    let (min, max) = (checked(min), checked(max));
+    let min = checked(min);
+    let max = checked(max);
     Some((min?, max?))
 }
 

@@ -160,7 +160,10 @@ pub(super) async fn find(port: u16) -> Result<Option<VxlanDevice>, RelayError> {
 }
 
 fn read_device(link: &LinkMessage) -> Option<VxlanDevice> {
-    let (mut port, mut cluster, mut mac, mut source) = (None, None, None, None);
+    let mut port = None;
+    let mut cluster = None;
+    let mut mac = None;
+    let mut source = None;
     for attribute in &link.attributes {
         match attribute {
             LinkAttribute::IfName(name) => port = name.strip_prefix("vipd")?.parse().ok(),
@@ -170,7 +173,8 @@ fn read_device(link: &LinkMessage) -> Option<VxlanDevice> {
             _ => {}
         }
     }
-    let (index, is_up) = (link.header.index, link.header.flags.contains(LinkFlags::Up));
+    let index = link.header.index;
+    let is_up = link.header.flags.contains(LinkFlags::Up);
     Some(VxlanDevice {
         index,
         port: port?,
@@ -194,7 +198,9 @@ fn read_source(info: &LinkInfo) -> Option<IpAddr> {
 /// Reuses the device left by an earlier vipd process, because it may still be forwarding packets. Creates a new device
 /// if no suitable one exists.
 pub(super) async fn adopt_or_create(cluster: &Name, own: &RelayPeer) -> Result<VxlanDevice, RelayError> {
-    let (port, source, member) = (own.address.port(), source(own), MacAddress::of(&own.name));
+    let port = own.address.port();
+    let source = source(own);
+    let member = MacAddress::of(&own.name);
     let fits = |device: &VxlanDevice| {
         let has_source = device.source.map_or(source.is_unspecified(), |its| its == source);
         has_source && device.cluster == cluster.as_str() && sum(&device.mac.0) == sum(&member.0)

@@ -180,8 +180,9 @@ impl RelayMessageSender {
 
 /// Builds an IPv4 or IPv6 packet (RFC 791, section 3.1; RFC 8200, section 3).
 fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: TunnelLeg, payload: &[u8]) -> Vec<u8> {
-    let (addresses, length, ttl) =
-        ([octets(source), octets(destination)].concat(), payload.len() as u16, leg as u8);
+    let addresses = [octets(source), octets(destination)].concat();
+    let length = payload.len() as u16;
+    let ttl = leg as u8;
     let header = match IpFamily::of(destination) {
         IpFamily::V4 => {
             let length = (IPV4_HEADER + length).to_be_bytes();

@@ -170,7 +170,8 @@ impl<'a> NftTableGenerator<'a> {
             parts.push(self.exits());
         }
         let name = format!("{} {}", self.ip, table(self.port));
-        let (parts, protocol) = (parts.concat(), self.family.ether_type());
+        let parts = parts.concat();
+        let protocol = self.family.ether_type();
         format!(
             "add table {name}\nflush table {name}\ntable {name} {{\n{parts}}}\nadd element {name} settling {{ {protocol:#x} }}\n"
         )
@@ -180,7 +181,8 @@ impl<'a> NftTableGenerator<'a> {
     /// traffic is accepted within the first two rules of each chain. More rules are evaluated if the host uses NAT.
     fn hooks(&self) -> String {
         let Self { ip, ttl, is_tcp, port, .. } = self;
-        let (mac, lowest_leg) = (self.rules.mac, TunnelLeg::TTLS.start());
+        let mac = self.rules.mac;
+        let lowest_leg = TunnelLeg::TTLS.start();
         let ports = any_of(self.rules.others.iter().map(|other| other.address.port()).chain([*port]));
         let mut arriving = format!("udp dport {port} goto tunnel_port\n");
         let mut leaving = format!("{ttl} < {lowest_leg} {is_tcp} tcp flags & (syn | rst) == 0 accept\n");
@@ -245,7 +247,8 @@ impl<'a> NftTableGenerator<'a> {
     /// Returns the chains that control access to the tunnel. Only the members' kernels and vipd processes may use it.
     fn tunnel_port(&self) -> String {
         let Self { ip, rules, .. } = self;
-        let (mut arriving, mut leaving) = (String::new(), String::new());
+        let mut arriving = String::new();
+        let mut leaving = String::new();
         if let Some(vips) = &self.vips {
             arriving += &format!("ether daddr {} goto message\n{ip} daddr {vips} drop\n", rules.mac);
         }
@@ -275,7 +278,8 @@ impl<'a> NftTableGenerator<'a> {
         let macs = rules.others.iter().chain([&rules.own]).map(|member| MacAddress::of(&member.name));
         let is_from_kernel: String = macs.map(|mac| format!("{INNER_SOURCE} != {mac:#x} ")).collect();
         for RelayPeer { name, address, .. } in &rules.others {
-            let (source, mac) = (address.ip(), MacAddress::of(name));
+            let source = address.ip();
+            let mac = MacAddress::of(name);
             text += &format!("{ip} saddr {source} {is_from_kernel}{INNER_SOURCE} set {mac:#x}\n");
         }
         let types = any_of(rules.vips.iter().map(|vip| IpFamily::of(vip.ip()).ether_type()));

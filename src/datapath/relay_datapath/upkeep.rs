@@ -143,7 +143,8 @@ impl RelayInstaller {
     async fn install(&self, device: &VxlanDevice, rules: RelayRuleset) -> Result<InstalledRelay, RelayError> {
         // Set up the gateways before loading the rules, because the rules forward packets to those gateways.
         device.connect(&rules.others, &rules.vips.iter().map(|vip| IpFamily::of(vip.ip())).collect()).await?;
-        let (tables, families) = (own_tables(self.port()).await, rules.families());
+        let tables = own_tables(self.port()).await;
+        let families = rules.families();
         let is_unused = |table: &&NftTable| !families.iter().any(|family| table.is_of(*family));
         let unused: String = tables.iter().filter(is_unused).map(NftTable::deletion).collect();
         match load(unused, &rules).await {

@@ -24,7 +24,8 @@ pub fn foreign_ports(
     };
     let listening = network.listeners.iter().map(|socket| socket.address.port());
     let foreign: BTreeSet<u16> = listening.filter(is_foreign).collect();
-    let (first, ports) = (foreign.first()?, NameList::of(&foreign));
+    let first = foreign.first()?;
+    let ports = NameList::of(&foreign);
     Some(DoctorFinding::new(
         FindingLevel::Warn,
         "other-process",

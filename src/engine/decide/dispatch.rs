@@ -88,7 +88,8 @@ impl Engine {
         if index > known_until
             && (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused)
         {
-            let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
+            let drained = ledger.drained.clone();
+            let paused = ledger.paused.is_some();
             out.push(Effect::Notify(LogNotice::OrdersChanged { drained, paused }));
         }
         self.raft.last_index = self.raft.last_index.max(index);

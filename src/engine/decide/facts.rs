@@ -237,7 +237,8 @@ impl Engine {
 
     /// Returns the former assignees of `route`. Until the route has been read, it may lead to any of them.
     fn earlier_assignees(&self, route: &RouteKey) -> Vec<&Name> {
-        let (assignment, resource) = (&self.ledger.assignment, route.resource());
+        let assignment = &self.ledger.assignment;
+        let resource = route.resource();
         let mut earlier = Vec::new();
         if !assignment.assignees.contains_key(&resource) {
             earlier.extend(self.ledger.possibly_routed_owners());

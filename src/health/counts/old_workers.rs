@@ -51,7 +51,8 @@ mod tests {
 
     /// Returns the seconds of one minute at which the sockets are counted. The newest process has two connections.
     fn counted_at(took: Duration, on_host: fn(u64) -> u64) -> Vec<u64> {
-        let (mut workers, start) = (OldWorkerConnections::default(), Instant::now());
+        let mut workers = OldWorkerConnections::default();
+        let start = Instant::now();
         let mut seconds = Vec::new();
         for second in 0..60 {
             let now = start + Duration::from_secs(second);

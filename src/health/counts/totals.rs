@@ -134,7 +134,8 @@ mod tests {
 
     /// Returns the seconds of one hour at which HAProxy is asked. The backend has three servers.
     fn asked_at(sample_at: impl Fn(u64) -> ServiceCountsSample) -> Vec<u64> {
-        let (mut totals, start) = (BackendServerTotals::default(), Instant::now());
+        let mut totals = BackendServerTotals::default();
+        let start = Instant::now();
         let mut seconds = Vec::new();
         for second in 0..3600 {
             for (name, _) in totals.take_due(start + Duration::from_secs(second), &sample_at(second)) {

@@ -127,7 +127,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             self.verdict_log.observe(now, &to)
         };
         let Some(change) = change else { return };
-        let (from, left_out) = (Some(change.from).filter(|from| !from.is_empty()), change.left_out);
+        let from = Some(change.from).filter(|from| !from.is_empty());
+        let left_out = change.left_out;
         if is_served {
             tracing::info!(from, to, left_out, "the verdict about the clients");
         } else {
@@ -273,8 +274,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 is_in_history,
             } => {
                 self.adapters.metrics.reassignments.inc_by(is_in_history.into());
-                let (count, first, passed_over) =
-                    (resources.len(), first_resource_ids(&resources), join_sentences(&passed_over));
+                let count = resources.len();
+                let first = first_resource_ids(&resources);
+                let passed_over = join_sentences(&passed_over);
                 tracing::info!(%from, %to, count, ?first, %reason, passed_over, "routes go to another member");
             }
             LogNotice::RoutingChanged(routing) => {

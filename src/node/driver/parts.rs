@@ -31,7 +31,9 @@ impl ServiceChangeLog {
         }
         for PartChangeLine { parts, from, to, left_out } in self.due_lines(now, engine.declared()) {
             let is_lacking = to.is_some_and(ServicePartState::is_lacking);
-            let (parts, from, to) = (NameList::of(&parts).to_string(), state_label(from), state_label(to));
+            let parts = NameList::of(&parts).to_string();
+            let from = state_label(from);
+            let to = state_label(to);
             if is_lacking {
                 tracing::warn!(parts, %from, %to, left_out, "a declared part has changed");
             } else {

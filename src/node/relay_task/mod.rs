@@ -137,10 +137,12 @@ impl<R: RelayDatapath> RelayTask<R> {
 
     /// Counts or closes this host's connections.
     async fn count_or_close_connections(&self) {
-        let (mut plan, mut fault) = (self.plan.clone(), FaultLogLimiter::default());
+        let mut plan = self.plan.clone();
+        let mut fault = FaultLogLimiter::default();
         let mut took_before = Duration::ZERO;
         loop {
-            let (wanted, began) = (plan.borrow_and_update().socket_action, clock::now());
+            let wanted = plan.borrow_and_update().socket_action;
+            let began = clock::now();
             let outcome = match wanted {
                 SocketAction::Ignore => None,
                 SocketAction::Count => Some(self.kernel.count_connections().await),
@@ -182,9 +184,10 @@ impl<R: RelayDatapath> RelayTask<R> {
 
     /// Sets up the relay at startup, and again whenever the members, their addresses or their secrets change.
     async fn maintain_rules(&self) {
-        let (mut addresses, mut secrets) =
-            (MemberAddressCache::default(), self.consensus.reports().secrets.watch());
-        let (mut resolved, mut resolve_at) = (None, clock::now());
+        let mut addresses = MemberAddressCache::default();
+        let mut secrets = self.consensus.reports().secrets.watch();
+        let mut resolved = None;
+        let mut resolve_at = clock::now();
         let mut prepared = None;
         loop {
             // With an empty data directory, the members are unknown until we have joined the cluster. Leave the kernel's
@@ -193,7 +196,8 @@ impl<R: RelayDatapath> RelayTask<R> {
                 sleep(QUICK_INTERVAL).await;
                 continue;
             };
-            let (known, now) = (secrets.borrow_and_update().clone(), clock::now());
+            let known = secrets.borrow_and_update().clone();
+            let now = clock::now();
             if resolved.as_ref().is_some_and(|(of, with)| (of, with) == (&members, &known))
                 && now < resolve_at
             {

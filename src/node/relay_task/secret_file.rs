@@ -63,12 +63,14 @@ mod tests {
 
     #[tokio::test]
     async fn secrets_survive_restarts_and_damaged_lines() {
-        let (directory, me) = (tempfile::tempdir().unwrap(), "a".parse().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let me = "a".parse().unwrap();
         let (directory, path) = (directory.path(), directory.path().join(FILE));
         std::fs::write(&path, "a 12\n\0\0\n").unwrap();
         let first = TunnelSecretFile::open(directory, &me).unwrap();
         assert_ne!(first.own, TunnelSecretFile::open(directory, &me).unwrap().own);
-        let (own, others) = (first.own, BTreeMap::from([("b".parse().unwrap(), TunnelSecret::new([7; 16]))]));
+        let own = first.own;
+        let others = BTreeMap::from([("b".parse().unwrap(), TunnelSecret::new([7; 16]))]);
         let changes = watch::channel(others.clone()).1;
         first.keep_saved(changes).await;
         let second = TunnelSecretFile::open(directory, &me).unwrap();

@@ -245,8 +245,8 @@ fn parse_member_change(request: &proto::MembersRequest) -> Result<Option<Members
         Change::Remove => MembershipRequest::Remove(parse_member_name(&request.member)?),
         Change::Replace => {
             let next = "vipctl member replace OLD NEW --peer HOST:PORT";
-            let (old, new) =
-                (parse_member_name(&request.member)?, parse_new_member(request.newcomer.as_ref(), next)?);
+            let old = parse_member_name(&request.member)?;
+            let new = parse_new_member(request.newcomer.as_ref(), next)?;
             MembershipRequest::Replace { old, new }
         }
         Change::Unspecified => return Err(AdminFailure::unsupported("change of the members")),

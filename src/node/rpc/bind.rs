@@ -60,7 +60,8 @@ impl BindError {
     }
 
     fn explanation(&self) -> String {
-        let (key, port) = (self.key, self.address.port());
+        let key = self.key;
+        let port = self.address.port();
         match &self.cause {
             BindErrorCause::OtherListener => format!(
                 "another process listens on port {port}; stop it (ss -ltnp 'sport = :{port}' names it), or change {key}"
@@ -118,7 +119,8 @@ pub(super) async fn bind_required(
     address: SocketAddr,
     handler: &AdminHandler,
 ) -> Result<TcpListener, BindError> {
-    let (deadline, mut logged) = (Instant::now() + START_TIMEOUT, None);
+    let deadline = Instant::now() + START_TIMEOUT;
+    let mut logged = None;
     loop {
         let error = match try_bind(key, address).await {
             Ok(listener) => {

@@ -108,7 +108,9 @@ impl Default for MemberReadiness {
 ///
 /// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
 pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<MemberReadiness>) -> Router {
-    let (ready, assignee, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
+    let ready = readiness.clone();
+    let assignee = readiness.clone();
+    let in_service = readiness.clone();
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);

@@ -159,10 +159,8 @@ pub async fn admin_routes(handler: AdminHandler) -> Result<Routes, ListenError> 
         .register_encoded_file_descriptor_set(vipd_api::proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let (health, reflection) = (
-        health.max_decoding_message_size(limits::NAMES_MAX_BYTES),
-        reflection.max_decoding_message_size(limits::NAMES_MAX_BYTES),
-    );
+    let health = health.max_decoding_message_size(limits::NAMES_MAX_BYTES);
+    let reflection = reflection.max_decoding_message_size(limits::NAMES_MAX_BYTES);
     Ok(Routes::new(admin::service(handler)).add_service(health).add_service(reflection))
 }
 

@@ -189,7 +189,8 @@ fn before(time: WallMs, span: Duration) -> WallMs {
 impl OpenOutagePart {
     /// Returns true if `failure` needs no part of its own. A problem's summary is not compared, because it has figures.
     fn covers(&self, failure: &ServiceFailure, has_majority: bool) -> bool {
-        let (old, new) = (&self.failure.problem, &failure.problem);
+        let old = &self.failure.problem;
+        let new = &failure.problem;
         let has_same_cause =
             self.failure.verdict == failure.verdict && old.members == new.members && old.reason == new.reason;
         let is_one_too_many = self.number >= CAUSES_MAX && failure.verdict <= self.failure.verdict;

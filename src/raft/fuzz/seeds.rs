@@ -73,7 +73,8 @@ fn raft_seeds() -> Vec<(&'static str, Vec<u8>)> {
 
 fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
     use proto::forward_request::Verb;
-    let (cluster, group) = ("edge".to_owned(), ClusterId(7).to_bytes());
+    let cluster = "edge".to_owned();
+    let group = ClusterId(7).to_bytes();
     let hello = proto::HelloRequest { cluster: cluster.clone(), member: "az-a".into(), incarnation: 1 };
     let answer = proto::HelloResponse {
         cluster: cluster.clone(),
@@ -105,7 +106,8 @@ fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let report =
         proto::ReportRequest { envelope: Some(envelope()), member: Some(member()), ..Default::default() };
     let order = proto::OrderRequest { order: 1, member: "az-b".into(), ..Default::default() };
-    let (who, role) = ("spiffe://edge/operator/alice".into(), "operator".into());
+    let who = "spiffe://edge/operator/alice".into();
+    let role = "operator".into();
     let named = proto::ForwardRequest { who, role, ..forward(Verb::Order(order)) };
     let told = proto::ReportResponse {
         member: Some(member()),

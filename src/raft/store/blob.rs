@@ -106,7 +106,8 @@ impl StoreCore {
     /// Stores `bytes` as the record of the cluster's founding. Passing an empty slice removes the record.
     pub(super) fn put_founding_record(&self, bytes: &[u8]) -> Result<(), StoreError> {
         if bytes.len() > MAX_FOUNDING_RECORD_BYTES {
-            let (what, found) = ("the formation's record", bytes.len());
+            let what = "the formation's record";
+            let found = bytes.len();
             return Err(StoreError::TooLarge { what, found, max: MAX_FOUNDING_RECORD_BYTES });
         }
         self.put_blob(StoreBlobKind::FoundingRecord, bytes, None)?;

@@ -47,7 +47,8 @@ impl StoreCore {
     fn append(&self, entries: &[RaftLogEntry]) -> Result<(), StoreError> {
         self.update_head(|head| {
             let mut records = Vec::with_capacity(entries.len());
-            let (mut last, mut link) = (head.last, head.last_checksum);
+            let mut last = head.last;
+            let mut link = head.last_checksum;
             for entry in entries {
                 let found = entry.log_id.index;
                 if last.is_some_and(|last| last.index + 1 != found) {

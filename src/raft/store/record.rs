@@ -52,7 +52,8 @@ pub(super) fn decode(index: u64, record: &[u8]) -> Result<StoredLogEntry, StoreD
     let bad = || StoreDamage::Record { index };
     let (found, rest) = record.split_first_chunk().ok_or_else(bad)?;
     let (before, body) = rest.split_first_chunk().ok_or_else(bad)?;
-    let (found, before) = (u32::from_le_bytes(*found), u32::from_le_bytes(*before));
+    let found = u32::from_le_bytes(*found);
+    let before = u32::from_le_bytes(*before);
     if found != chain_checksum(index, before, body) {
         return Err(bad());
     }

@@ -59,7 +59,8 @@ pub(super) fn identity(
 ) -> Result<(), StoreError> {
     for (what, found, expected) in [("cluster", &head.cluster, cluster), ("member", &head.member, member)] {
         if found != expected.as_str() {
-            let (found, expected) = (found.clone(), expected.to_string());
+            let found = found.clone();
+            let expected = expected.to_string();
             return Err(StoreError::IdentityMismatch { path: dir.to_owned(), what, found, expected });
         }
     }
@@ -130,7 +131,8 @@ fn check_checksum_chain(core: &StoreCore, head: &StoreHead) -> Result<(), StoreE
         (link, last, next) = (record.checksum, Some(record.entry.log_id), next + 1);
     }
     if last != head.last || link != head.last_checksum {
-        let (found, expected) = (last.map(|id| id.index), head.last.map(|id| id.index));
+        let found = last.map(|id| id.index);
+        let expected = head.last.map(|id| id.index);
         return Err(core.damaged(StoreDamage::WrongLogEnd { found, expected }));
     }
     Ok(())

@@ -224,7 +224,8 @@ impl Simulation {
 
     /// Runs all tasks until `main` ends.
     pub fn block_on<F: Future>(&mut self, main: F) -> F::Output {
-        let (mut main, waker) = (pin!(main), Waker::from(Arc::new(TaskSlotWaker(MAIN))));
+        let mut main = pin!(main);
+        let waker = Waker::from(Arc::new(TaskSlotWaker(MAIN)));
         waker.wake_by_ref();
         loop {
             match with_executor(SimulationExecutor::next) {

@@ -172,7 +172,9 @@ pub fn members<F: Future<Output = ()> + Send>(
     let acceptor = ConnectionAcceptor::new(transport, ListenerPortKind::Peer, limiter);
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     tokio::spawn(accept(ListenerPortKind::Peer, listener, move |stream, from| {
-        let (acceptor, sender, on_lifeline) = (acceptor.clone(), sender.clone(), on_lifeline.clone());
+        let acceptor = acceptor.clone();
+        let sender = sender.clone();
+        let on_lifeline = on_lifeline.clone();
         async move {
             let Some((mut wire, principal)) = acceptor.handshake(stream, from).await else { return };
             match detect(&mut wire).await {
@@ -254,7 +256,9 @@ pub fn operators(
     let slots = OperatorConnectionSlots::new(acceptor.limiter.clone());
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     tokio::spawn(accept(ListenerPortKind::Operators, listener, move |stream, from| {
-        let (acceptor, slots, sender) = (acceptor.clone(), slots.clone(), sender.clone());
+        let acceptor = acceptor.clone();
+        let slots = slots.clone();
+        let sender = sender.clone();
         async move {
             if let Some((wire, principal)) = acceptor.handshake(stream, from).await
                 && let Some(slot) = slots.take(from.ip())
@@ -280,7 +284,9 @@ pub fn local(
             // Drop the connection if the peer's credentials are unavailable, because the caller cannot be identified.
             let Ok(peer) = stream.peer_cred() else { continue };
             let Some(slot) = slots.take(NO_ADDRESS) else { continue };
-            let (authenticator, slots, sender) = (authenticator.clone(), slots.clone(), sender.clone());
+            let authenticator = authenticator.clone();
+            let slots = slots.clone();
+            let sender = sender.clone();
             tokio::spawn(async move {
                 let principal = authenticator.principal(&peer).await;
                 let from = CallerAddress::Unix { pid: peer.pid() };

@@ -69,7 +69,8 @@ impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for Infligh
         let caller = request.extensions().get::<RpcCaller>();
         let is_members = caller.is_some_and(|caller| caller.slot.is_members());
         let meter = if is_members { &self.meters.members } else { &self.meters.others };
-        let (meter, deadline) = (meter.clone(), Box::pin(sleep(BODY_DEADLINE)));
+        let meter = meter.clone();
+        let deadline = Box::pin(sleep(BODY_DEADLINE));
         self.inner.call(request.map(|inner| {
             Body::new(MeteredRequestBody { inner, meter, head: Vec::new(), read: 0, held: 0, deadline })
         }))

@@ -71,7 +71,8 @@ impl UnixSocketAuthenticator {
     /// Identifies the connecting process. A process that is not an operator gets the viewer role, because the socket's
     /// permissions let only operators and viewers connect.
     pub async fn principal(&self, peer: &UCred) -> CallerPrincipal {
-        let (uid, gid) = (Uid::from_raw(peer.uid()), Gid::from_raw(peer.gid()));
+        let uid = Uid::from_raw(peer.uid());
+        let gid = Gid::from_raw(peer.gid());
         let operator = self.is_operator(uid, gid)
             || match self.group {
                 Some(group) => {

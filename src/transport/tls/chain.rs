@@ -74,7 +74,8 @@ pub(super) fn flaw(
     chain: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],
 ) -> Option<CertificateFlaw> {
-    let (chain, roots) = (parse_all(chain), parse_all(roots));
+    let chain = parse_all(chain);
+    let roots = parse_all(roots);
     let mut current = chain.first()?;
     // Limit the steps to the chain's length, because certificates may name each other as issuers in a cycle.
     for _ in &chain {

@@ -51,7 +51,8 @@ impl CertificateLifetime {
     /// Returns the most urgent warning threshold that the certificate has crossed, identified by its `days` value in
     /// `WARNINGS` (30, 7 or 1). Returns `None` if no warning is due yet.
     pub fn warning(self, now: WallMs) -> Option<i64> {
-        let (whole, left) = (self.seconds(), self.seconds_left(now));
+        let whole = self.seconds();
+        let left = self.seconds_left(now);
         let is_due = |(days, part): &(i64, i64)| left < (days * 86_400).min(whole / part);
         WARNINGS.into_iter().rev().find(is_due).map(|(days, _)| days)
     }
@@ -266,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_jumping_clock_adds_no_warnings() {
-        let (mut told, mut count) = (LoggedExpiryWarnings::default(), 0);
+        let mut told = LoggedExpiryWarnings::default();
+        let mut count = 0;
         for hour in 0..48 {
             let left = if hour % 2 == 0 { 7 * DAY + 1 } else { 7 * DAY - 1 };
             count += told.due(worries_with(left, false), at(hour)).len();

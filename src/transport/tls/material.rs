@@ -273,7 +273,8 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
 /// Builds the error for an expired `chain`, whose validity ended at `until`. An expired CA certificate gets a separate
 /// error, because renewing the member's certificate would not help.
 fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> TlsLoadError {
-    let (path, at) = (path.to_owned(), until.rfc3339());
+    let path = path.to_owned();
+    let at = until.rfc3339();
     let mut parsed = parse_all(chain).into_iter();
     match parsed.find(|certificate| wall(certificate.validity().not_after.timestamp()) == until) {
         Some(ca) if ca.is_ca() => TlsLoadError::ExpiredCa { path, subject: ca.subject().to_string(), at },

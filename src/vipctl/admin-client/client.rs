@@ -128,7 +128,8 @@ impl ClusterClient {
         // the actual request, even if only the last endpoint responds.
         let shares = u32::try_from(self.targets.len()).unwrap_or(u32::MAX).saturating_add(1);
         let share = (self.timeout / shares).min(LONGEST_TRY);
-        let (mut tried, mut second_choice) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut second_choice = None;
         let mut crowded = None;
         for target in &self.targets {
             let name = &target.name;
@@ -425,9 +426,11 @@ async fn channel(target: &AdminEndpoint) -> Result<Channel, String> {
             target.endpoint.connect().await
         }
         Some((credentials, address)) => {
-            let (credentials, address) = (Arc::clone(credentials), address.clone());
+            let credentials = Arc::clone(credentials);
+            let address = address.clone();
             let connect = tower::service_fn(move |_| {
-                let (credentials, address) = (Arc::clone(&credentials), address.clone());
+                let credentials = Arc::clone(&credentials);
+                let address = address.clone();
                 async move { credentials.connect(ExpectedPeer::AnyMember, &address).await.map(TokioIo::new) }
             });
             target.endpoint.connect_with_connector(connect).await

@@ -58,7 +58,8 @@ fn command() -> Command {
 
 /// Returns the layout of `vipctl --help`. clap itself can only list all commands under one heading.
 fn help_template(root: &Command) -> String {
-    let (heading, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let heading = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
     let line = |name: &&str| {
         // clap adds the command `help` only later.
@@ -99,7 +100,8 @@ fn of_given_command() -> Option<StyledStr> {
     let matches = VipctlArguments::command().ignore_errors(true).try_get_matches().ok()?;
     let mut root = VipctlArguments::command();
     root.build();
-    let (mut command, mut matches) = (&mut root, &matches);
+    let mut command = &mut root;
+    let mut matches = &matches;
     while let Some((name, inner)) = matches.subcommand() {
         (command, matches) = (command.find_subcommand_mut(name)?, inner);
     }

@@ -128,7 +128,8 @@ impl KeepalivedParser {
         if self.words.is_empty() {
             return;
         }
-        let (id, words) = (self.next_id, std::mem::take(&mut self.words));
+        let id = self.next_id;
+        let words = std::mem::take(&mut self.words);
         self.next_id += 1;
         self.statements.push(KeepalivedStatement {
             id,
@@ -193,7 +194,8 @@ pub(crate) enum QuotingRole {
 
 /// Returns each character with its position and its role.
 pub(crate) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, QuotingRole)> {
-    let (mut open, mut is_escaped) = (None, false);
+    let mut open = None;
+    let mut is_escaped = false;
     text.char_indices().map(move |(at, c)| {
         let role = if is_escaped {
             QuotingRole::Text

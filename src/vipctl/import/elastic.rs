@@ -156,7 +156,9 @@ impl<'a> ShellVariables<'a> {
 
     /// Returns `text`, followed by the values of all variables that it references directly or indirectly.
     fn expand(&self, text: &str) -> String {
-        let (mut expanded, mut waiting, mut seen) = (Vec::new(), vec![text], BTreeSet::new());
+        let mut expanded = Vec::new();
+        let mut waiting = vec![text];
+        let mut seen = BTreeSet::new();
         while let Some(text) = waiting.pop() {
             expanded.push(text);
             let names = text.split('$').skip(1).filter_map(|rest| {

@@ -80,7 +80,8 @@ pub fn run(arguments: &ImportArguments, output: OutputFormat) -> Result<ExitCode
     }
     let mut report = ImportOutput::new(left_out);
     for (written, cluster) in groups.iter().enumerate() {
-        let (path, text) = (path_of(cluster), page::page(cluster));
+        let path = path_of(cluster);
+        let text = page::page(cluster);
         make_dir_of(&path).and_then(|()| create(&path, &text, 0o666)).inspect_err(|_| {
             for earlier in groups.iter().take(written) {
                 let _ = std::fs::remove_file(path_of(earlier));

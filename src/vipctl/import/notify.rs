@@ -99,7 +99,8 @@ fn follow(
     words: &[String],
     folder: &str,
 ) -> String {
-    let (text, name) = (line.word(1), block.word(1));
+    let text = line.word(1);
+    let name = block.word(1);
     let variable = format!("VIPCTL_{}", line.keyword().to_ascii_uppercase());
     let program = words.first().map_or("", String::as_str);
     let obstacle = if command::needs_shell(text) {

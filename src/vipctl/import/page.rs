@@ -80,7 +80,8 @@ fn listen(cluster: &ImportedCluster, port: u16) -> TomlEntry {
 }
 
 fn members(page: &mut String, cluster: &ImportedCluster) {
-    let (hosts, port) = (&cluster.hosts, cluster.layout.port);
+    let hosts = &cluster.hosts;
+    let port = cluster.layout.port;
     let own_priority = || cluster.priority.map(|n| entry("priority", i64::from(n), "this host's"));
     // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
     // in keepalived.
@@ -129,7 +130,8 @@ fn vips(cluster: &ImportedCluster) -> TomlEntry {
 }
 
 fn elastic_ips(cluster: &ImportedCluster) -> Option<TomlEntry> {
-    let (mut values, mut public_ips) = (Vec::new(), String::new());
+    let mut values = Vec::new();
+    let mut public_ips = String::new();
     for ip in &cluster.elastic_ips {
         values.push(match ip {
             ElasticIpReference::Allocation(id) => id.to_string(),

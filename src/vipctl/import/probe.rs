@@ -107,7 +107,9 @@ fn is_haproxy_pid(text: &str) -> bool {
 }
 
 fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
-    let (mut url, mut fails, mut limit_ms) = (None, false, None);
+    let mut url = None;
+    let mut fails = false;
+    let mut limit_ms = None;
     for (option, value) in options(arguments, "om", &["--output", "--max-time"])? {
         match option.as_str() {
             "-f" | "--fail" => fails = true,
@@ -132,7 +134,9 @@ fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
 }
 
 fn netcat(arguments: &[&str]) -> Option<CheckEndpoint> {
-    let (mut operands, mut only_connects, mut limit_ms) = (Vec::new(), false, None);
+    let mut operands = Vec::new();
+    let mut only_connects = false;
+    let mut limit_ms = None;
     for (option, value) in options(arguments, "w", &[])? {
         match option.as_str() {
             "-z" => only_connects = true,

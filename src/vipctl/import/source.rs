@@ -46,7 +46,8 @@ pub(crate) fn read(
     config_id: &str,
     account: &mut ConversionTracker,
 ) -> Result<Vec<KeepalivedLine>, KeepalivedReadError> {
-    let (parameters, lines) = (BTreeMap::new(), Vec::new());
+    let parameters = BTreeMap::new();
+    let lines = Vec::new();
     let mut reader = KeepalivedReader {
         config_id,
         account,

@@ -85,7 +85,8 @@ pub async fn run(global: &GlobalArguments, arguments: &DoctorArguments) -> Resul
             error.iter().for_each(|error| console::report(error, OutputFormat::Table));
         }
         OutputFormat::Json => {
-            let (verdict, error) = (verdict(&diagnosis), error.as_ref());
+            let verdict = verdict(&diagnosis);
+            let error = error.as_ref();
             let Diagnosis { cluster, findings, .. } = &diagnosis;
             console::print_json(&DoctorOutput { cluster, verdict, findings, error })?;
         }

@@ -83,7 +83,8 @@ pub(crate) fn lists(text: &str) -> String {
     if text.len() <= SHORT_TEXT_MAX {
         return text.to_owned();
     }
-    let (mut short, mut rest) = (String::new(), text);
+    let mut short = String::new();
+    let mut rest = text;
     while !rest.is_empty() {
         let (items, after) = leading_list(rest);
         let names = NameList::of(&items);
@@ -106,7 +107,9 @@ pub(crate) fn lists(text: &str) -> String {
 fn leading_list(text: &str) -> (Vec<&str>, &str) {
     let word_end = |text: &str| text.find([' ', ',', ';', ')']).unwrap_or(text.len());
     let has_remarks = text.split_at(word_end(text)).1.starts_with(" (");
-    let (mut items, mut rest, mut next) = (Vec::new(), text, Some(text));
+    let mut items = Vec::new();
+    let mut rest = text;
+    let mut next = Some(text);
     while let Some(text) = next {
         let (word, after) = text.split_at(word_end(text));
         if !is_value(word) {

@@ -37,8 +37,11 @@ async fn watch(
     member: &str,
     progress: &mut ProgressPrinter<RemainingTraffic>,
 ) -> Result<String, CliError> {
-    let (mut session, mut has_counted) = (None, false);
-    let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
+    let mut session = None;
+    let mut has_counted = false;
+    let mut last = RelayState::default();
+    let mut answered = Instant::now();
+    let mut known = Instant::now();
     loop {
         match view::look(client, &mut session).await {
             // Ignore a member's local view, because its connection count may be stale.

@@ -77,7 +77,8 @@ pub(crate) fn waterfall(m: &Move) -> String {
         // If the phase is too short to fill one column, mark its position with a thin line.
         let bar = if length == 0 { "▏".into() } else { "█".repeat(length) };
         let rest = BAR_WIDTH.saturating_sub(start + length.max(1));
-        let (before, after) = (" ".repeat(start), " ".repeat(rest));
+        let before = " ".repeat(start);
+        let after = " ".repeat(rest);
         let bar = tone(TextStyle::Bar, &bar);
         lines.push_str(&format!("  {name:<8}{before}{bar}{after} {:>9}\n", ms(took)));
     }

@@ -53,7 +53,8 @@ impl CloudInspector for Ec2Client {
             Some(vpc) if !self.vips.is_empty() => vpc,
             Some(_) | None => return Ok(UnmanagedRouteTables::default()),
         };
-        let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
+        let chosen = self.tables_now();
+        let found = self.tables_of(vpc, stamp).await?;
         Ok(routes::unmanaged_tables(found.iter().filter(|table| !chosen.has(table)), &self.vips))
     }
 

@@ -21,7 +21,8 @@ impl Ec2Client {
     }
 
     async fn subnets(&self, vpc: &str, stamp: Ec2RequestStamp) -> Result<Vec<Subnet>, CloudError> {
-        let (mut subnets, mut token) = (Vec::new(), None);
+        let mut subnets = Vec::new();
+        let mut token = None;
         for _ in 0..PAGES_MAX {
             let call = self.call(ACTION, stamp);
             let request = self.client.describe_subnets().filters(of_vpc(vpc)).max_results(PAGE_SIZE);

@@ -20,7 +20,9 @@ impl NftTableGenerator<'_> {
     }
 
     fn directions(&self) -> String {
-        let (by_owner, at_rest, no_holders) = (message::BY_OWNER, message::AT_REST, message::NO_HOLDERS);
+        let by_owner = message::BY_OWNER;
+        let at_rest = message::AT_REST;
+        let no_holders = message::NO_HOLDERS;
         let subjects = self.each_member(|name, other| {
             format!("ether saddr {} goto about-{name}\n", MacAddress::of(&other.name))
         });
@@ -43,7 +45,8 @@ impl NftTableGenerator<'_> {
     /// Returns the chain that sets the switches for the member `name`. The `new` switch is set last, because the other
     /// switches must be on before any new connection is forwarded.
     fn about(&self, name: &str) -> String {
-        let (likely, at_rest) = (message::ANY_LIKELY, message::AT_REST);
+        let likely = message::ANY_LIKELY;
+        let at_rest = message::AT_REST;
         let holds = likely | message::HOLDS;
         let mut rules = format!(
             "udp sport & {holds} != 0 {}\nudp sport & {holds} != 0 udp sport & {at_rest} == 0 {}\n",
@@ -69,7 +72,8 @@ impl NftTableGenerator<'_> {
     /// the source field of a probe, so that `to_sender` forwards the probe to that member.
     fn probes(&self) -> String {
         let ttl = self.ttl;
-        let (is_own, is_for_me) = (self.has_secret(SECRET_OF_PROBER), self.has_secret(SECRET_OF_RECEIVER));
+        let is_own = self.has_secret(SECRET_OF_PROBER);
+        let is_for_me = self.has_secret(SECRET_OF_RECEIVER);
         let probe = format!(
             "{ttl} {} {is_own}goto to_sender\n\
              {ttl} {} {is_for_me}goto answer\n\

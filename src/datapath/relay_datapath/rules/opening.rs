@@ -71,7 +71,8 @@ impl NftTableGenerator<'_> {
     /// local listener, unless the host uses NAT.
     fn watch_handshakes(&self) -> String {
         let flow = &self.flow;
-        let (patient, waiting) = (turn_on("patient"), turn_on("waiting"));
+        let patient = turn_on("patient");
+        let waiting = turn_on("waiting");
         let watch = format!(
             "{flow} @offered update @offered {{ {flow} }} return\n\
              update @offered {{ {flow} }}\n\

@@ -113,7 +113,9 @@ impl NftTableGenerator<'_> {
     /// `AskHolder` round skips nobody, because a move during the search may have changed which member takes new
     /// connections.
     fn round(&self, switch: &str, leg: TunnelLeg) -> (String, String) {
-        let (mut first, mut next, mut earlier) = (String::new(), String::new(), Vec::new());
+        let mut first = String::new();
+        let mut next = String::new();
+        let mut earlier = Vec::new();
         for other in &self.rules.others {
             let name = other.name.as_str();
             let skip = if leg == TunnelLeg::AskLikely {
@@ -182,7 +184,9 @@ impl NftTableGenerator<'_> {
     /// could be meant for any of them.
     fn copy_error(&self) -> String {
         let copies = self.each_member(|name, other| {
-            let (ttl, leg, gateway) = (self.ttl, TunnelLeg::Last.ttl_before_dup(), self.gateway(other));
+            let ttl = self.ttl;
+            let leg = TunnelLeg::Last.ttl_before_dup();
+            let gateway = self.gateway(other);
             format!("meta protocol @holds-{name} {ttl} set {leg} dup to {gateway}\n")
         });
         chain("copy_error", &copies)

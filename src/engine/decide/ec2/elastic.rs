@@ -79,7 +79,8 @@ impl Engine {
     /// it back would reset its connections a second time. Single routing and failback prescribe where an Elastic IP
     /// belongs, so it does not stay with either.
     pub(crate) fn substitute_assignee(&self, route: &RouteKey, owning: &OwningStage) -> Option<&Name> {
-        let (assignment, record) = (&self.ledger.assignment, owning.swaps().record(route));
+        let assignment = &self.ledger.assignment;
+        let record = owning.swaps().record(route);
         let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.reloadable.failback;
         if !may_stay || record.progress().is_some() || record.is_in_flight() {
             return None;
@@ -163,7 +164,8 @@ impl Engine {
             Ok(addresses) => addresses,
             Err(why) => return Some(why.clone()),
         };
-        let (observed, eni) = (self.observed()?, self.settings.eni.as_ref()?);
+        let observed = self.observed()?;
+        let eni = self.settings.eni.as_ref()?;
         if observed.own_elastic_ips.is_empty()
             && let Some(error) = &observed.elastic_ip_error
         {

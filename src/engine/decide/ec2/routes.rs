@@ -300,7 +300,8 @@ impl Engine {
 
     /// Every managed route, in the order in which they are swapped.
     pub(crate) fn managed_routes(&self) -> Vec<RouteKey> {
-        let (tables, elastic_ips) = (self.managed_tables(), self.elastic_ips());
+        let tables = self.managed_tables();
+        let elastic_ips = self.elastic_ips();
         // Truncate the list, because tables found by tag may bring the total above `ROUTES_MAX`. The omitted routes
         // still show up in reads, so the owner swaps them in later batches.
         let overlay = plan::routes(&tables, &self.settings.vips, &[]).take(ROUTES_MAX - elastic_ips.len());

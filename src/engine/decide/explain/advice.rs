@@ -61,7 +61,8 @@ impl ForceRequirement {
 impl Engine {
     /// What holds the clients of `resource` on a member that fails. Only the owner knows.
     pub fn move_blocker(&self, resource: &RouteResource) -> Option<MoveBlocker> {
-        let (assignment, is_paused) = (&self.ledger.assignment, self.ledger.paused.is_some());
+        let assignment = &self.ledger.assignment;
+        let is_paused = self.ledger.paused.is_some();
         let of_vip = self.is_owner().then(|| self.facts().vip_blocker())?;
         let (hold, stays_in_pause) = match assignment.assignees.get(resource) {
             None => (of_vip, true),
@@ -192,7 +193,9 @@ impl CommandAdviser<'_> {
         assignee: &Name,
         refuges: &[&Name],
     ) -> Result<CommandAdvice, String> {
-        let (mut drained, mut force, mut next) = (Vec::new(), ForceRequirement::NotNeeded, assignee.clone());
+        let mut drained = Vec::new();
+        let mut force = ForceRequirement::NotNeeded;
+        let mut next = assignee.clone();
         while !refuges.contains(&&next) {
             if !drained.is_empty() && self.engine.follows_vip(resource) {
                 return Err(format!("a drain would take them to {next}, which does not serve them either"));
@@ -239,7 +242,8 @@ impl CommandAdviser<'_> {
     }
 
     fn check_drain(&self, name: &Name, force: &ForceRequirement) -> Result<(), RequestRefusal> {
-        let (request, drain) = (request(self.now, force), OperatorOrder::Drain(name.clone()));
+        let request = request(self.now, force);
+        let drain = OperatorOrder::Drain(name.clone());
         self.judge(|facts, standings| {
             self.engine.check_order_among(facts, standings, self.now, &request, &drain)
         })

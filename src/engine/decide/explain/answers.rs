@@ -164,7 +164,8 @@ impl RequestSeries {
 impl FrontendResponses {
     pub(crate) fn on_checkup(&mut self, now: Time, checkup: &HealthSummary, has_kept_connections: bool) {
         let is_reloaded = std::mem::replace(&mut self.process, checkup.process) != checkup.process;
-        let (is_first, mut before) = (self.frontends.is_none(), self.frontends.take().unwrap_or_default());
+        let is_first = self.frontends.is_none();
+        let mut before = self.frontends.take().unwrap_or_default();
         let Some(down) = &checkup.proxies_down else { return };
         let frontends = self.frontends.insert(BTreeMap::new());
         for (name, &latest) in &down.traffic {
@@ -341,8 +342,8 @@ mod tests {
     }
 
     fn is_broken_with(until: u64, traffic: impl Fn(u64) -> FrontendCounters) -> bool {
-        let (mut answers, mut total) =
-            (FrontendResponses::default(), FrontendCounters { is_http: true, ..FrontendCounters::default() });
+        let mut answers = FrontendResponses::default();
+        let mut total = FrontendCounters { is_http: true, ..FrontendCounters::default() };
         for second in 0..=until {
             total = total.plus(traffic(second));
             let traffic = [("web".to_owned(), total)].into();

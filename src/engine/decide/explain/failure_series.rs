@@ -61,7 +61,8 @@ mod tests {
     /// One request comes every 20 s, and ends as its letter says: it fails, is answered, or stays open. Returns the first and the
     /// last second in which the series is suspicious.
     fn suspicious(requests: &str) -> Option<(u64, u64)> {
-        let (mut series, mut seconds) = (None, Vec::new());
+        let mut series = None;
+        let mut seconds = Vec::new();
         for second in 0..1_000 {
             let fate = requests.as_bytes().get(second as usize / 20);
             let ends_as = |letter| u64::from(second % 20 == 3 && fate == Some(&letter));
@@ -90,7 +91,8 @@ mod tests {
     fn requests_that_time_out_late_count() {
         let mut series = None;
         for second in 0..=170 {
-            let (requests, failed) = (u64::from(second % 60 == 0), u64::from(second % 60 == 50));
+            let requests = u64::from(second % 60 == 0);
+            let failed = u64::from(second % 60 == 50);
             let growth = BackendCounters { requests, failed, ..BackendCounters::default() };
             series = BackendFailureSeries::next(series, Time::from_millis(second * 1_000), growth);
         }

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn another_programs_port_is_lacking_without_nat() {
-        let (mut sockets, plan) = (ListenerTracker::default(), plan(Some(1), true));
+        let mut sockets = ListenerTracker::default();
+        let plan = plan(Some(1), true);
         for second in [0, 3] {
             assert!(!lacks_port(&mut sockets, second, &plan, true));
         }
@@ -166,7 +167,8 @@ mod tests {
         let mut sockets = ListenerTracker::default();
         assert!(!lacks_port(&mut sockets, 0, &blind, true));
         assert!(lacks_port(&mut sockets, 40, &blind, false));
-        let (derived, mut addresses) = (PortProbePlan { named_ports: [].into(), ..blind }, Vec::new());
+        let derived = PortProbePlan { named_ports: [].into(), ..blind };
+        let mut addresses = Vec::new();
         sockets.correct(
             Time::from_millis(50_000),
             &derived,
@@ -179,7 +181,8 @@ mod tests {
 
     #[test]
     fn the_old_process_may_close_its_port_late() {
-        let (mut sockets, reloaded) = (ListenerTracker::default(), plan(Some(2), true));
+        let mut sockets = ListenerTracker::default();
+        let reloaded = plan(Some(2), true);
         assert!(!lacks_port(&mut sockets, 0, &reloaded, true));
         assert!(lacks_port(&mut sockets, 3, &reloaded, false));
     }

@@ -318,7 +318,8 @@ mod tests {
 
     /// Each reading is a second, whether the backend is up, its requests, and how many of them it has turned away.
     fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {
-        let (mut rejections, mut now) = (ClientRejections::default(), Time::from_millis(0));
+        let mut rejections = ClientRejections::default();
+        let mut now = Time::from_millis(0);
         for (second, is_up, requests, turned_away) in readings {
             let counters =
                 [("app".to_owned(), BackendCounters { requests, turned_away, ..BackendCounters::default() })]

@@ -24,7 +24,8 @@ impl Engine {
     /// Returns the reason why a planned move from this member to `to` would reset the open connections, or `None` if
     /// they would survive.
     pub fn why_move_resets_connections(&self, to: &Name) -> Option<String> {
-        let (me, view) = (&self.settings.me, self.relay.view());
+        let me = &self.settings.me;
+        let view = self.relay.view();
         if self.settings.vips.is_empty() {
             return None;
         }
@@ -143,7 +144,8 @@ impl Engine {
         let (connections, until) = if *name == self.settings.me {
             (self.relay.connections(name)? as u64, self.relays_until(now)?)
         } else {
-            let (until, peer) = (self.relay.serves_until(now, name)?, self.peers.get(name)?);
+            let until = self.relay.serves_until(now, name)?;
+            let peer = self.peers.get(name)?;
             // If the member has stopped reporting, keep using its last connection count for as long as packets are
             // forwarded to its host.
             if !peer.is_reachable && !self.relay.is_holder(name) {
@@ -166,7 +168,8 @@ impl Engine {
     /// Returns the deadline until which this member serves its remaining connections as a former owner, or `None` if it
     /// has none to serve.
     pub(crate) fn relays_until(&self, now: Time) -> Option<Time> {
-        let (me, relay) = (&self.settings.me, &self.relay);
+        let me = &self.settings.me;
+        let relay = &self.relay;
         let owner = self.ledger.owner().filter(|owner| *owner != me)?;
         let until = relay.serves_until(now, me)?;
         // If the owner has not reported yet, assume that its relay works. The report may be missing only because this

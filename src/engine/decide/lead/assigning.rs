@@ -127,12 +127,13 @@ impl RouteAssigner {
         for AssigneeChange { resource, from, to } in changes(&before, &newer.assignees, me) {
             moves.entry((from, to)).or_default().push(resource.clone());
         }
-        let (proposed, changed) =
-            (std::mem::take(&mut self.proposed_moves), moves.values().flatten().cloned().collect());
+        let proposed = std::mem::take(&mut self.proposed_moves);
+        let changed = moves.values().flatten().cloned().collect();
         for ((from, to), resources) in moves {
             let why =
                 merge(resources.iter().filter_map(|resource| proposed.get(&(resource.clone(), to.clone()))));
-            let (from, to) = (from.clone(), to.clone());
+            let from = from.clone();
+            let to = to.clone();
             out.push(Effect::Notify(LogNotice::Reassigned { from, to, resources, why, is_in_history }));
         }
         Some(changed)
@@ -177,7 +178,8 @@ fn changes<'a>(
 
 /// Joins the rationales of several resources, without repeating a sentence.
 fn merge<'a>(rationales: impl Iterator<Item = &'a MoveRationale>) -> MoveRationale {
-    let (mut reasons, mut passed_over) = (BTreeSet::new(), BTreeSet::new());
+    let mut reasons = BTreeSet::new();
+    let mut passed_over = BTreeSet::new();
     for rationale in rationales {
         reasons.insert(rationale.reason.as_str());
         passed_over.extend(rationale.passed_over.iter().cloned());
@@ -220,7 +222,8 @@ impl Engine {
         let is_moving = (owning.swaps().unconfirmed()).any(|(route, record)| {
             route.is_elastic() && record.progress() == Some(SwapProgress::NotAccepted)
         });
-        let (assigner, current) = (owning.assigner_mut(), &self.ledger.assignment);
+        let assigner = owning.assigner_mut();
+        let current = &self.ledger.assignment;
         assigner.last_review = Some((now.time, members));
         assigner.is_outdated = (review.routing, &review.zones, &review.next.assignees)
             != (self.routing(), &current.zones, &current.assignees);
@@ -347,7 +350,8 @@ impl Engine {
                 .collect(),
             return_policy: ReturnPolicy::WhenFit,
         };
-        let (mut states, current) = (BTreeMap::new(), &self.ledger.assignment);
+        let mut states = BTreeMap::new();
+        let current = &self.ledger.assignment;
         for route in self.managed_routes() {
             let (is_assigned, has_new_zone) = match &route {
                 RouteKey::Overlay { table, .. } => {
@@ -372,7 +376,8 @@ impl Engine {
     }
 
     fn resource_state(&self, route: &RouteKey, owning: &OwningStage) -> ResourceState {
-        let (assignment, resource) = (&self.ledger.assignment, route.resource());
+        let assignment = &self.ledger.assignment;
+        let resource = route.resource();
         let shown = self.observed().and_then(|observed| match observed.routes.get(route) {
             Some(ObservedRoute::Active(Some(eni))) => self.member_behind(eni),
             Some(_) | None => None,

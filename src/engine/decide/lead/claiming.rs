@@ -99,7 +99,8 @@ impl Engine {
                 if !std::mem::replace(&mut claiming.reported_claiming, true) {
                     out.push(Effect::Notify(LogNotice::Claiming { term: self.term() }));
                 }
-                let (member, routes) = (me.clone(), self.managed_routes());
+                let member = me.clone();
+                let routes = self.managed_routes();
                 let claim = LedgerCommand::Claim { member, term: self.term(), at: now.wall, routes };
                 out.push(claiming.claim_proposal.propose(now.time, claim));
             }

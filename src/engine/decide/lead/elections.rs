@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_candidate_waits_for_a_slow_voter() {
-        let (now, sync) = (Time::from_millis(10_000), Duration::from_millis(600));
+        let now = Time::from_millis(10_000);
+        let sync = Duration::from_millis(600);
         let mut elections = ElectionBackoff::new(Duration::from_millis(100));
         assert!(elections.may_request_vote(now, sync), "the first election does not wait");
         elections.on_vote_saved(Term(2), now, 0);
@@ -108,7 +109,8 @@ mod tests {
 
     #[test]
     fn the_pause_grows_until_a_leader_is_known() {
-        let (now, half) = (Time::from_millis(10_000), 500);
+        let now = Time::from_millis(10_000);
+        let half = 500;
         let mut elections = ElectionBackoff::new(Duration::from_millis(100));
         for (term, pause_ms) in (1..).map(Term).zip([25, 50, 100, 200, 400, 500, 500]) {
             // A candidate asks each voter in the same term, so repeated calls must count once.

@@ -183,7 +183,8 @@ impl Engine {
     /// Returns the shutdown state, with `routed_until` extended if a route or an Elastic IP may still point at this
     /// host.
     pub(crate) fn with_extended_route_wait(&self) -> Option<ShutdownState> {
-        let (stopping, me) = (self.shutdown?, &self.settings.me);
+        let stopping = self.shutdown?;
+        let me = &self.settings.me;
         let has_route = self.ledger.possibly_routed_owners().any(|owner| owner == me)
             || self.ledger.assignment.may_have_table(me);
         let lag = if self.may_have_elastic_ip() {
@@ -208,7 +209,8 @@ impl Engine {
     }
 
     fn may_have_elastic_ip(&self) -> bool {
-        let (me, ledger) = (&self.settings.me, &self.ledger);
+        let me = &self.settings.me;
+        let ledger = &self.ledger;
         let follows_owner =
             !self.elastic_ips().is_empty() && ledger.possibly_routed_owners().any(|owner| owner == me);
         ledger.assignment.may_have_elastic_ip(me) || (follows_owner && !ledger.assignment.has_elastic_ips())
@@ -216,7 +218,8 @@ impl Engine {
 
     /// Returns true if this member should delay its exit because its routes are about to be reassigned.
     fn needs_substitute(&self) -> bool {
-        let (me, assignment) = (&self.settings.me, &self.ledger.assignment);
+        let me = &self.settings.me;
+        let assignment = &self.ledger.assignment;
         let keeps =
             || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
         let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
@@ -231,7 +234,8 @@ impl Engine {
         let Some(stopping) = self.shutdown.filter(|stopping| stopping.scope == StopScope::Host) else {
             return false;
         };
-        let (now, facts) = (self.now, self.facts());
+        let now = self.now;
+        let facts = self.facts();
         let has_successor =
             facts.members.others.iter().any(|member| {
                 member.is_reporting() && !member.is_host_stopping() && !member.membership.witness

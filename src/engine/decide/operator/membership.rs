@@ -297,7 +297,8 @@ impl Engine {
         let silent: Vec<&str> =
             voters.iter().filter(|id| !self.is_responsive(**id)).filter_map(named).collect();
         let all = voters.len() + more;
-        let (answer, quorum) = (all - silent.len(), all / 2 + 1);
+        let answer = all - silent.len();
+        let quorum = all / 2 + 1;
         if answer >= quorum {
             return Ok(());
         }

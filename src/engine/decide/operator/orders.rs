@@ -88,7 +88,8 @@ impl PendingOrders {
     ) -> Vec<(ControlRequest, OperatorOrder)> {
         let mut in_force = Vec::new();
         for mut pending in std::mem::take(&mut self.pending) {
-            let (id, is_late) = (pending.request.id, now >= pending.request.deadline);
+            let id = pending.request.id;
+            let is_late = now >= pending.request.deadline;
             pending.was_in_force |= pending.order.is_in_force(ledger);
             if role != RaftRole::Leader {
                 // The operator can safely retry with the next leader, because repeating an order that is already in

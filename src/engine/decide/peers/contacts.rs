@@ -228,7 +228,8 @@ impl Engine {
         }
         let others = self.raft.members().filter(|(_, member)| is_probing && member.name != self.settings.me);
         let targets = others.filter_map(|(_, member)| {
-            let (name, report) = (&member.name, self.peers.get(&member.name));
+            let name = &member.name;
+            let report = self.peers.get(&member.name);
             let mut ports =
                 report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
             ports.retain(|address| probed.is_empty() || probed.contains(address.port()));

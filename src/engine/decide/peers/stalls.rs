@@ -27,7 +27,8 @@ mod tests {
 
     #[test]
     fn stalls_add_up_until_they_are_forgotten() {
-        let (mut stalls, name) = (HaproxyStallTracker::default(), "az-a".parse().unwrap());
+        let mut stalls = HaproxyStallTracker::default();
+        let name = "az-a".parse().unwrap();
         for (second, answer, expected) in [
             (0, None, None),
             (1, Some(true), Some(true)),

@@ -78,8 +78,8 @@ impl FormerOwners {
         let is_earlier = |term: Term| self.first_term.is_none_or(|first| term <= first);
         let mut losses = Vec::new();
         for moved in ledger.moves.iter().rev() {
-            let (was_planned, earlier) =
-                (moved.kind == MoveKind::Switchover, is_earlier(moved.term).then_some(moved.at));
+            let was_planned = moved.kind == MoveKind::Switchover;
+            let earlier = is_earlier(moved.term).then_some(moved.at);
             losses.extend(moved.from.iter().map(|member| OwnershipLoss {
                 member,
                 epoch: moved.epoch,
@@ -90,8 +90,8 @@ impl FormerOwners {
         if let Some((term, at)) = ledger.assignment.ended
             && !mutant::on(Mutant::ServeAfterZonal)
         {
-            let (epoch, earlier) =
-                (Epoch(ledger.assignment.version), (is_earlier(term) && !self.was_zonal).then_some(at));
+            let epoch = Epoch(ledger.assignment.version);
+            let earlier = (is_earlier(term) && !self.was_zonal).then_some(at);
             losses.extend(ledger.members.iter().map(|member| OwnershipLoss {
                 member,
                 epoch,

@@ -189,8 +189,8 @@ impl RouteRecord {
     }
 
     pub(super) fn on_ended(&mut self, now: Time, call: EndedSwapCall, outcome: &SwapOutcome) {
-        let (was_accepted, is_unknown) =
-            (matches!(outcome, SwapOutcome::Done { .. }), matches!(outcome, SwapOutcome::Unknown(_)));
+        let was_accepted = matches!(outcome, SwapOutcome::Done { .. });
+        let is_unknown = matches!(outcome, SwapOutcome::Unknown(_));
         self.call = SwapCallState::Ended(now);
         self.is_throttled = matches!(outcome, SwapOutcome::Refused(CloudError::Throttled { .. }));
         if is_unknown {

@@ -26,7 +26,8 @@ impl AdminHandler {
         &self,
         connection: &Connection,
     ) -> Result<ConnectionHolder, AdminFailure> {
-        let (client, service) = (parse_address(&connection.client)?, parse_address(&connection.service)?);
+        let client = parse_address(&connection.client)?;
+        let service = parse_address(&connection.service)?;
         let me = self.query_driver(DriverQuery::Status).await?.seen_by;
         let is_here = vipd_net::ports::is_connected(client, service).await.map_err(|error| {
             AdminFailure::new(

@@ -35,7 +35,8 @@ impl StatusInputs<'_> {
         problems: &[Problem],
         judged: &JudgedRoute<'_>,
     ) -> AlternativeMembers {
-        let (could_serve, mut refuges) = (self.engine.alternative_members(), AlternativeMembers::default());
+        let could_serve = self.engine.alternative_members();
+        let mut refuges = AlternativeMembers::default();
         let assignee = match &judged.target {
             JudgedRouteTarget::Member(assignee, _)
             | JudgedRouteTarget::PresumedMember(assignee, _)

@@ -28,7 +28,8 @@ pub(super) fn expiry_warning(
 
 /// Blames the lack of a majority, which `result` describes, on the certificates of `who`.
 pub(super) fn expired_certificates(result: &str, who: &NameList) -> Problem {
-    let (noun, verb) = (who.pick("certificate", "certificates"), who.pick("has", "have"));
+    let noun = who.pick("certificate", "certificates");
+    let verb = who.pick("has", "have");
     Problem::new(ProblemKind::NoQuorum, format!("{result}; the {noun} of {who} {verb} expired"))
         .with_remedy("replace the certificates (RUNBOOK.md, \"All certificates have expired\")")
         .with_remark("do not restart vipd, because it does not start with an expired certificate")

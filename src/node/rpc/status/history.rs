@@ -31,7 +31,8 @@ impl StatusInputs<'_> {
 
     /// The newest move comes first. The list is truncated to fit into `HISTORY_MAX_BYTES`.
     pub(super) fn moves(&self, limit: usize) -> Vec<proto::Move> {
-        let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
+        let mut left = HISTORY_MAX_BYTES;
+        let mut for_ids = HISTORY_MAX_BYTES / 2;
         let fits = |(_, mut shown): (u64, proto::Move)| {
             let ids: usize = shown.request_ids.iter().map(|id| id.len() + FIELD_OVERHEAD_BYTES).sum();
             match for_ids.checked_sub(ids) {

@@ -18,8 +18,8 @@ const MOVE_GRACE_PERIOD: Duration = Duration::from_secs(30);
 impl StatusInputs<'_> {
     /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
     pub(super) fn vip_routes(&self) -> Vec<proto::VipRoutes> {
-        let (owner, tables) =
-            (self.engine.ledger().owner().map(ToString::to_string), self.engine.managed_tables());
+        let owner = self.engine.ledger().owner().map(ToString::to_string);
+        let tables = self.engine.managed_tables();
         let overlay = |vip: &Vip| proto::VipRoutes {
             address: vip.to_string(),
             owner: owner.clone(),
@@ -49,7 +49,8 @@ impl StatusInputs<'_> {
     }
 
     fn route(&self, key: &RouteKey) -> proto::Route {
-        let (observed, ledger) = (self.engine.observed(), self.engine.ledger());
+        let observed = self.engine.observed();
+        let ledger = self.engine.ledger();
         let is_absent = observed.is_some_and(|observed| observed.is_absent(key));
         let (state, target) = match observed.and_then(|observed| observed.routes.get(key)) {
             Some(ObservedRoute::Active(eni)) => (RouteState::Active, eni.as_ref()),

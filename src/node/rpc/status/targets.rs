@@ -60,7 +60,8 @@ impl StatusInputs<'_> {
         if !key.is_elastic() && route.is_absent {
             return JudgedRouteTarget::Unknown;
         }
-        let (ledger, resource) = (self.engine.ledger(), key.resource());
+        let ledger = self.engine.ledger();
+        let resource = key.resource();
         let has_swap_failed = self.swap_error(vip, route).is_some();
         // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
         let may_be_stale = self.engine.may_read_lag(&key) || self.engine.read_error().is_some();
@@ -138,7 +139,8 @@ impl StatusInputs<'_> {
     /// Returns the member to which a route probably still leads, if no read shows a member there. The route stays with
     /// its last confirmed assignee until somebody changes it.
     fn last_confirmed(&self, members: &[ObservedMember<'_>], key: &RouteKey, is_read: bool) -> Option<&Name> {
-        let (engine, resource) = (self.engine, key.resource());
+        let engine = self.engine;
+        let resource = key.resource();
         let assignment = &engine.ledger().assignment;
         let former = assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let last =

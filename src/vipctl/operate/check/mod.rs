@@ -60,7 +60,8 @@ pub async fn run(global: &GlobalArguments, arguments: CheckArguments) -> Result<
             CliError::new(CliErrorKind::Failed, format!("cannot wait for signals: {error}"), "try again")
         })
     };
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     let mut checker =
         ExternalCheckRunner { name: arguments.name, command, log: CheckerLog::start(global.output)? };
     tokio::select! {

@@ -140,7 +140,9 @@ impl DrillClients {
         });
         let held = watch::Sender::new(HeldConnectionTally::default());
         for _ in 0..HELD {
-            let (frontend, stopped, held) = (frontend.clone(), stopped.clone(), held.clone());
+            let frontend = frontend.clone();
+            let stopped = stopped.clone();
+            let held = held.clone();
             tasks.spawn(async move {
                 let fate = frontend.hold(stopped).await;
                 held.send_modify(|held| {
@@ -220,7 +222,8 @@ impl DrillFrontend {
         self,
         mut stopped: watch::Receiver<()>,
     ) -> Vec<DrillConnectionAttempt> {
-        let (mut running, mut pace) = (JoinSet::new(), tokio::time::interval(NEW_INTERVAL));
+        let mut running = JoinSet::new();
+        let mut pace = tokio::time::interval(NEW_INTERVAL);
         pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut attempts = Vec::new();
         loop {
@@ -228,7 +231,8 @@ impl DrillFrontend {
                 _ = stopped.changed() => break,
                 Some(Ok(attempt)) = running.join_next() => attempts.push(attempt),
                 _ = pace.tick() => {
-                    let (frontend, began) = (self.clone(), Instant::now());
+                    let frontend = self.clone();
+                    let began = Instant::now();
                     running.spawn(async move { DrillConnectionAttempt { began, result: frontend.try_once().await } });
                 }
             }

@@ -104,7 +104,8 @@ impl FailoverDrill<'_> {
         } else {
             timeout(self.wait + LEAD_OUT, until_routed).await
         };
-        let (has_followed, route_lag_ms) = (following.is_ok(), following.ok().flatten());
+        let has_followed = following.is_ok();
+        let route_lag_ms = following.ok().flatten();
         let seen = clients.finish().await;
         let likely_causes = self.likely_causes(&moved, &seen, has_followed).await;
         DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, likely_causes }

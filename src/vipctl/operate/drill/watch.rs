@@ -102,7 +102,8 @@ pub(super) async fn run(drill: &FailoverDrill<'_>, time: Duration) -> Result<Exi
     let attempts = attempts.await.unwrap_or_default();
     let mut fates: Vec<_> = holders.join_all().await.into_iter().flatten().collect();
     fates.sort_by_key(|(at, _)| *at);
-    let (gaps, breaks) = (gaps(&attempts, ended, &clock), breaks(&fates, &clock));
+    let gaps = gaps(&attempts, ended, &clock);
+    let breaks = breaks(&fates, &clock);
     let first_closed = fates.iter().find(|(_, fate)| matches!(fate, Ok(HeldConnectionEnd::Closed)));
     let first_closed_at = first_closed.map(|(at, _)| clock.rfc3339(*at));
     let mut seen = DrillConnectionStats::default();
@@ -211,7 +212,8 @@ fn breaks(
 fn timeline(page: &DrillWatchOutput) -> String {
     let gaps = page.gaps.iter().map(|gap| {
         let length = format!("{}{} ms", if gap.is_open { "at least " } else { "" }, gap.ms);
-        let (failed, slow) = (render::connections(gap.failed), gap.slow);
+        let failed = render::connections(gap.failed);
+        let slow = gap.slow;
         (&gap.at, "clients", format!("gap of {length}: {failed} failed, {slow} took a second or more"))
     });
     let breaks = page

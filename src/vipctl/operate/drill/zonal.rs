@@ -58,7 +58,8 @@ pub(super) async fn run(
 
 /// Returns the member that has a new connection from this host. Returns `None` if no member finds it, as behind NAT.
 async fn holder_of_own_connection(drill: &FailoverDrill<'_>) -> Option<String> {
-    let (service, deadline) = (drill.frontend.address, drill.client.deadline());
+    let service = drill.frontend.address;
+    let deadline = drill.client.deadline();
     let stream = timeout_at(deadline, TcpStream::connect(service)).await.ok()?.ok()?;
     let connection =
         Connection { client: stream.local_addr().ok()?.to_string(), service: service.to_string() };
@@ -132,7 +133,8 @@ impl ZonalDrill<'_> {
         signals: &mut InterruptSignals,
         legs: &mut Vec<DrillLeg>,
     ) -> Result<(), CliError> {
-        let (drill, member) = (self.drill, self.member);
+        let drill = self.drill;
+        let member = self.member;
         drill.tell(&format!("draining {member}"));
         let clients = DrillClients::start(&drill.frontend);
         signals.unless_received(sleep(LEAD_IN)).await?;
@@ -192,7 +194,8 @@ impl ZonalDrill<'_> {
     /// Undrains the member, and waits for its routes to move back. Returns `None` if no route moves back in time, as
     /// happens when the cluster has no reason to move them again.
     async fn back(&self, drained: &Status) -> Result<Option<DrillLeg>, CliError> {
-        let (drill, member) = (self.drill, self.member);
+        let drill = self.drill;
+        let member = self.member;
         let clients = DrillClients::start(&drill.frontend);
         sleep(LEAD_IN).await;
         self.insist(Order::Undrain).await?;

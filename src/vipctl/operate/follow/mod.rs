@@ -146,7 +146,8 @@ impl VrrpStateWatcher<'_> {
         let mut session = None;
         let mut heard = Instant::now();
         // The cluster name and the priority from the member's latest response.
-        let (mut cluster, mut priority) = (String::new(), 0);
+        let mut cluster = String::new();
+        let mut priority = 0;
         let mut said = String::new();
         loop {
             let mut answers = false;

@@ -190,8 +190,8 @@ async fn output_of(mut command: Command) -> Result<String, String> {
     let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let ended = timeout(PART_TIMEOUT, running).await.map_err(|_| format!("{program} did not end in time"))?;
     let output = ended.map_err(|error| format!("{program} cannot be run: {error}"))?;
-    let (said, complained) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let said = String::from_utf8_lossy(&output.stdout);
+    let complained = String::from_utf8_lossy(&output.stderr);
     if output.status.success() || !(said.is_empty() || said.starts_with("{\"error\"")) {
         return Ok(said.into_owned());
     }

@@ -60,14 +60,16 @@ pub(crate) fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Cl
     let certificate = params.self_signed(&key).map_err(|e| failed(&e))?;
 
     make_key_dir(dir)?;
-    let (ca, ca_key) = (dir.join(CA_CERT), dir.join(CA_KEY));
+    let ca = dir.join(CA_CERT);
+    let ca_key = dir.join(CA_KEY);
     write_pair((&ca_key, &key.serialize_pem()), (&ca, &certificate.pem()))?;
     Ok(until)
 }
 
 pub(crate) fn run(arguments: &CertsInitArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let until = create(&arguments.dir, &arguments.cluster, arguments.days)?;
-    let (ca, ca_key) = (arguments.dir.join(CA_CERT), arguments.dir.join(CA_KEY));
+    let ca = arguments.dir.join(CA_CERT);
+    let ca_key = arguments.dir.join(CA_KEY);
     let made = CertsInitOutput {
         cluster: arguments.cluster.to_string(),
         expires: until.rfc3339(),

@@ -86,7 +86,8 @@ pub(crate) fn run(arguments: &CertsIssueArguments, output: OutputFormat) -> Resu
     };
     let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
     make_key_dir(out)?;
-    let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
+    let cert = out.join(format!("{stem}.pem"));
+    let key_file = out.join(format!("{stem}.key"));
     write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
     let record = IssuanceRecord::read(&arguments.dir, &ca.certificate);
     if let Err(error) = record.and_then(|mut record| record.add(&identity, &pair.cert)) {

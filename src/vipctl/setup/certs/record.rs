@@ -75,7 +75,8 @@ impl IssuedCertificate {
     }
 
     fn line(&self) -> String {
-        let (from, until) = (self.lifetime.from.rfc3339(), self.lifetime.until.rfc3339());
+        let from = self.lifetime.from.rfc3339();
+        let until = self.lifetime.until.rfc3339();
         format!("{} {} {from} {until} {}\n", self.identity, self.serial_text(), self.issuer)
     }
 
@@ -156,7 +157,8 @@ impl IssuanceRecord {
     pub(crate) fn write(&self) -> Result<(), CliError> {
         let lines: String =
             self.foreign.iter().chain(&self.certificates).map(IssuedCertificate::line).collect();
-        let (path, text) = (self.dir.join(RECORD), format!("{HEADER}{lines}"));
+        let path = self.dir.join(RECORD);
+        let text = format!("{HEADER}{lines}");
         if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
             return Ok(());
         }

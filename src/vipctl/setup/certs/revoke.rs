@@ -110,7 +110,8 @@ fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -
         let own = Vec::from_iter(leaves.iter().filter(|leaf| leaf.identity == *who));
         lines.push(format!("revoked {} of {who}", own.len()));
         lines.extend(own.iter().map(|leaf| {
-            let (from, until) = (leaf.lifetime.from.rfc3339(), leaf.lifetime.until.rfc3339());
+            let from = leaf.lifetime.from.rfc3339();
+            let until = leaf.lifetime.until.rfc3339();
             format!("  valid from {from} until {until}, serial {}", leaf.serial_text())
         }));
     }

@@ -161,7 +161,8 @@ fn document(setup: &ClusterSetup) -> ConfigDocument {
 }
 
 fn parse(document: ConfigDocument, known: &ClusterSetup) -> Result<ClusterSetup, ClusterDescriptionError> {
-    let (mut rest, mut setup) = (UnreadTomlKeys { document, prefix: String::new() }, known.clone());
+    let mut rest = UnreadTomlKeys { document, prefix: String::new() };
+    let mut setup = known.clone();
     let blueprint = &mut setup.blueprint;
     if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != blueprint.cluster)
     {
@@ -296,7 +297,8 @@ fn update(table: &mut dyn TableLike, old: &Map<String, Value>, new: &Map<String,
         table.remove(key);
     }
     for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
-        let (item, before) = (table.entry(key).or_insert(Item::None), old.get(key));
+        let item = table.entry(key).or_insert(Item::None);
+        let before = old.get(key);
         match value {
             Value::Object(inner) => {
                 if let Some(table) = item.or_insert(toml_edit::table()).as_table_like_mut() {

@@ -60,7 +60,8 @@ impl ClusterDirectory {
         if run.departures.is_none() || !script::is_written(dir, &run.setup) {
             return Err(changed(AWS_SCRIPT));
         }
-        let (ca, crl) = (files::pem(dir, CA_CERT)?, files::pem(dir, CRL)?);
+        let ca = files::pem(dir, CA_CERT)?;
+        let crl = files::pem(dir, CRL)?;
         let pki = ClusterPki::open(dir, &run.setup.blueprint.cluster)?;
         let mut bundles = BTreeMap::new();
         for name in run.setup.blueprint.hosts.iter().map(|host| &host.name) {

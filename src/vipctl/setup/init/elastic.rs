@@ -45,8 +45,9 @@ fn out_of_reach(ip: &Ec2ElasticIp, blueprint: &ClusterBlueprint, vpc: &Discovere
 }
 
 fn in_use(ip: &Ec2ElasticIp, vpc: &DiscoveredVpc) -> Option<String> {
-    let (id, public_ip, eni) =
-        (&ip.allocation_id, ip.public_ip, ip.network_interface_id.as_ref().filter(|eni| !eni.is_empty())?);
+    let id = &ip.allocation_id;
+    let public_ip = ip.public_ip;
+    let eni = ip.network_interface_id.as_ref().filter(|eni| !eni.is_empty())?;
     match vpc.host_with(eni) {
         None => Some(format!(
             "{id} ({public_ip}) is associated with {eni}, which is not a member's. vipd takes that traffic over"

@@ -83,8 +83,10 @@ pub(super) fn write_bundles(
     first: Option<&ClusterBlueprint>,
     revisions: &[u32],
 ) -> Result<(), CliError> {
-    let (dir, blueprint) = (&pki.dir, &run.setup.blueprint);
-    let (ca, crl) = (pem(dir, CA_CERT)?, pem(dir, CRL)?);
+    let dir = &pki.dir;
+    let blueprint = &run.setup.blueprint;
+    let ca = pem(dir, CA_CERT)?;
+    let crl = pem(dir, CRL)?;
     let first = first.filter(|first| *first != blueprint);
     for host in &blueprint.hosts {
         let pair = keys.bundled.get(&host.name);

@@ -95,8 +95,9 @@ fn judge(
     init: &str,
 ) -> SecurityGroupReview {
     let mut warnings = Vec::new();
-    let (mut tracking, mut closed_inbound, mut closed_outbound) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut tracking = BTreeSet::new();
+    let mut closed_inbound = BTreeSet::new();
+    let mut closed_outbound = BTreeSet::new();
     for everywhere in setup.everywhere() {
         for proxy in proxies {
             if !proxy.admits_everywhere(setup, everywhere) {
@@ -163,8 +164,9 @@ fn forwarding_obstacles(setup: &ClusterSetup, proxies: &[HaproxyHost<'_>]) -> Ve
     let families = setup.everywhere();
     let clients = setup.clients.iter().map(|cidr| cidr.0);
     let clients: Vec<IpNet> = clients.filter(|net| families.iter().any(|all| all.contains(net))).collect();
-    let (mut silent, mut unanswered, mut without_tunnel) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut silent = BTreeSet::new();
+    let mut unanswered = BTreeSet::new();
+    let mut without_tunnel = BTreeSet::new();
     for proxy in proxies {
         let responses = proxy.outbound(TransportProtocol::Tcp, CLIENT_PORTS);
         for client in clients.iter().filter(|client| !responses.covers(**client)) {

@@ -137,7 +137,8 @@ impl SecurityGroupRule {
 
     /// This rule for one of its networks, as `allow` in `aws.sh` records it.
     fn shorthand(&self, network: IpNet) -> String {
-        let (from, to) = (self.from_port.unwrap_or(-1), self.to_port.unwrap_or(-1));
+        let from = self.from_port.unwrap_or(-1);
+        let to = self.to_port.unwrap_or(-1);
         format!("IpProtocol={},FromPort={from},ToPort={to},{}", self.ip_protocol, ranges(network))
     }
 

@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn an_unreadable_file_prevents_all_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let (new, unreadable) = (dir.path().join("new"), dir.path().join("unreadable"));
+        let new = dir.path().join("new");
+        let unreadable = dir.path().join("unreadable");
         // A symlink to itself is unreadable even for root.
         std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
         let changes = [FileChange::public(&new, "a"), FileChange::public(&unreadable, "b")];

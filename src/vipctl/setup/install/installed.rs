@@ -147,7 +147,8 @@ impl InstalledConfig {
 }
 
 fn same_member(config: Config, bundle: &InstallBundle) -> Result<Config, CliError> {
-    let (cluster, member) = (&bundle.blueprint.cluster, &bundle.member);
+    let cluster = &bundle.blueprint.cluster;
+    let member = &bundle.member;
     if (&config.cluster, &config.member) == (cluster, member) {
         return Ok(config);
     }

@@ -223,8 +223,8 @@ async fn write_configuration(
     refuse_overwriting(&files, arguments)?;
 
     let is_written = |path: &&Path| files.iter().any(|change| change.path == *path);
-    let (ca, configuration) =
-        (config.tls.ca.as_deref().filter(is_written), Some(Path::new(CONFIGURATION)).filter(is_written));
+    let ca = config.tls.ca.as_deref().filter(is_written);
+    let configuration = Some(Path::new(CONFIGURATION)).filter(is_written);
     // Write the backups first, so that nothing is lost even if the installation is interrupted.
     let mut copies = Vec::from_iter(ca.and_then(|ca| FileChange::copy_of(ca, ".old")));
     if let Some(installed) = installed {

@@ -123,7 +123,8 @@ mod tests {
     /// Each file is damaged at its start, and longer than a PEM file of the operator may be.
     #[test]
     fn a_revocation_counts_in_either_file_of_the_data_directory() {
-        let (pki, cluster) = (tempfile::tempdir().unwrap(), "edge".parse().unwrap());
+        let pki = tempfile::tempdir().unwrap();
+        let cluster = "edge".parse().unwrap();
         init::create(pki.path(), &cluster, 30).unwrap();
         let ca = CertificateAuthority::read(pki.path()).unwrap();
         let alice =

@@ -74,7 +74,8 @@ async fn wait(
     limit: Duration,
     period: Duration,
 ) -> Result<(), CliError> {
-    let (deadline, mut since) = (Instant::now() + limit, None);
+    let deadline = Instant::now() + limit;
+    let mut since = None;
     loop {
         match gate::ask(client, question).await {
             Ok(_) if since.get_or_insert_with(Instant::now).elapsed() >= period => return Ok(()),

@@ -38,7 +38,8 @@ fn rank<'a>(member: &MemberState<'a>) -> CampaignRank<'a> {
 impl PlacementFacts<'_> {
     /// Returns how many other followers should campaign before this member after the leader has died.
     pub(crate) fn campaign_position(&self) -> usize {
-        let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
+        let me = &self.members.local;
+        let dead_leader = self.raft.leader_name();
         let is_better = |other: &&MemberState<'_>| {
             // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
             // all followers agree on the order. Reports can be missing if the leader dies before the followers have

@@ -306,7 +306,8 @@ impl PlacementFacts<'_> {
         member: &MemberState<'_>,
         watched: Duration,
     ) -> LifeSigns {
-        let (members, name) = (&self.members, member.name());
+        let members = &self.members;
+        let name = member.name();
         let other_leader = self.raft.leader_name().filter(|leader| *leader != self.me());
         let is_missed_by_leader = other_leader.is_some_and(|leader| members.contact(leader, name).is_missed)
             && !members.is_still_heard(name);

@@ -108,7 +108,8 @@ pub(crate) struct LedgerChange<'a> {
 impl FailureStrikes {
     pub(crate) fn on_applied(&mut self, change: &LedgerChange<'_>) {
         self.on_owner_changes(change);
-        let (before, after) = (&change.known.assignment, &change.newer.assignment);
+        let before = &change.known.assignment;
+        let after = &change.newer.assignment;
         if before.version == after.version {
             return;
         }
@@ -265,8 +266,9 @@ mod tests {
     /// Returns the wait for a return, in seconds. Each letter of `events` is one event: the member `F`ails, fails its
     /// `T`urn, `M`isses a handover, is `D`rained, `G`ains clients, or `f`ails without clients. A dot is ten seconds.
     fn wait_after(events: &str) -> u64 {
-        let (mut record, mut now, min_hold) =
-            (StrikeRecord::default(), Time::from_millis(0), Duration::from_secs(10));
+        let mut record = StrikeRecord::default();
+        let mut now = Time::from_millis(0);
+        let min_hold = Duration::from_secs(10);
         for event in events.chars() {
             match event {
                 'F' => record.on_clients_lost(now, min_hold, Some(StrikeCause::Other)),

@@ -77,7 +77,8 @@ fn obstacle_of(hindrance: ExplainedObstacle) -> MoveObstacle {
 
 impl PlacementFacts<'_> {
     pub(crate) fn possible_assignees(&self, standings: &MemberStandings) -> PossibleAssignees {
-        let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
+        let mut for_tables = Vec::new();
+        let mut for_elastic_ips = Vec::new();
         for (name, record) in standings.iter() {
             let assignee = self.possible_assignee(name, record);
             let keep =

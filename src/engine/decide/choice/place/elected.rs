@@ -115,7 +115,8 @@ impl PlacementFacts<'_> {
             return Vec::new();
         };
         let why_not = |member: &MemberState<'_>| {
-            let (name, refusal) = (member.name(), self.refusal_of(member, &SuccessorFilter::ServingOwner));
+            let name = member.name();
+            let refusal = self.refusal_of(member, &SuccessorFilter::ServingOwner);
             match refusal.map(|refusal| refusal.to_string()) {
                 Some(refusal) => refusal,
                 None if name == owner => format!("{name} has lost the leadership"),
@@ -249,7 +250,8 @@ impl PlacementFacts<'_> {
     /// `None` if we have already tried to give the leadership back after this handover, because the owner may be unable to
     /// win an election.
     fn owner_of_failed_handover(&self, election: &WonElection) -> Option<&MemberState<'_>> {
-        let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
+        let me = self.me();
+        let handover = self.ledger.handover.as_ref()?;
         let gains_nothing = matches!(
             handover.cause(),
             SwitchoverCause::Failback | SwitchoverCause::Return | SwitchoverCause::Operator

@@ -35,7 +35,8 @@ impl PlacementFacts<'_> {
 
     /// The reason that the ledger stores for a handover.
     pub(super) fn why_vip_leaves(&self, motive: MoveMotive, to: &Name) -> SwitchoverReason {
-        let (me, local) = (self.me(), &self.members.local);
+        let me = self.me();
+        let local = &self.members.local;
         match (motive, local.notice(), self.higher_priority(to)) {
             (MoveMotive::HostNotice, Some(notice), _) => {
                 SwitchoverCause::Notice.reason(me, &notice.to_string())
@@ -57,7 +58,8 @@ impl PlacementFacts<'_> {
 
     /// Explains why the local member is not serving clients.
     pub(crate) fn why_not_serving(&self) -> SwitchoverReason {
-        let (me, local) = (self.me(), &self.local);
+        let me = self.me();
+        let local = &self.local;
         let reported = if local.address_problem.is_none() { self.members.local.health() } else { None };
         match (&local.ineligible, reported.unwrap_or(local.health), &local.address_problem) {
             (Some(why), _, _) => SwitchoverReason::ineligible(me, why),

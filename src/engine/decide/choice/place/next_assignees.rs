@@ -58,9 +58,11 @@ impl AssignmentExplainer<'_> {
         pools: &[ResourcePool],
         AssignmentResult { assignees, decisions }: AssignmentResult<'_>,
     ) -> NextAssignees {
-        let (mut next, facts) = (NextAssignees::default(), self.facts);
+        let mut next = NextAssignees::default();
+        let facts = self.facts;
         for resource in pools.iter().flat_map(|pool| &pool.resources) {
-            let (to, decision) = (assignees.get(resource), decisions.get(resource));
+            let to = assignees.get(resource);
+            let decision = decisions.get(resource);
             if to != facts.ledger.assignment.assignees.get(resource) {
                 next.moves.insert(resource.clone(), self.rationale(resource, to, decision));
             }
@@ -113,7 +115,8 @@ impl AssignmentExplainer<'_> {
         let explain = |offer: &TargetOffer<'_>, objection| {
             self.objection_in_words(resource, offer, objection).without_quote()
         };
-        let (motive, why) = (decision.motive()?, why_resource_stays(decision, explain)?);
+        let motive = decision.motive()?;
+        let why = why_resource_stays(decision, explain)?;
         Some(StayingClients {
             member: on.clone(),
             resources: vec![resource.clone()],

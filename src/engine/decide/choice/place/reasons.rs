@@ -104,7 +104,8 @@ impl PlacementFacts<'_> {
             return PAUSED_REASON.to_owned();
         }
         let possible = |name| Some(self.possible_assignee(name, standings.get(name)?));
-        let (assignee, home_assignee) = (possible(assignee), possible(home));
+        let assignee = possible(assignee);
+        let home_assignee = possible(home);
         let Some(offer) = home_assignee.as_ref().and_then(|home| home.return_offer_to(assignee.as_ref()))
         else {
             return format!("{home} does not serve yet");

@@ -259,7 +259,8 @@ impl PlacementFacts<'_> {
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs
     /// a swap, the cause must be `Unserved`, because that tells the target to claim even if others look better.
     fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> SwitchoverReason {
-        let (me, table) = (self.me(), &state.route.resource());
+        let me = self.me();
+        let table = &state.route.resource();
         if state.is_at_assignee() {
             return self.why_not_serving();
         }

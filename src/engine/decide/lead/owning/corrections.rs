@@ -133,8 +133,8 @@ impl Engine {
 
     /// Returns instructions for the operator to fix a route that vipd cannot correct.
     fn how_to_correct(&self, route: &RouteKey) -> ErrorExplanation {
-        let (assignee, destination) =
-            (self.assignee_of(route), self.destination(route, self.assignee_of(route)));
+        let assignee = self.assignee_of(route);
+        let destination = self.destination(route, self.assignee_of(route));
         let RouteKey::Overlay { table, vip } = route else {
             return match self
                 .observed()

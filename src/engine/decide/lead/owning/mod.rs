@@ -231,7 +231,8 @@ impl Engine {
     /// Updates the owner's timers, and returns the handover to start now, if any.
     fn due_handover(&self, facts: &PlacementFacts<'_>, o: &mut OwningStage) -> Option<HandoverPlan> {
         let now = facts.now;
-        let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
+        let routes = self.route_states(facts, o);
+        let is_advancing = o.swaps.is_advancing(now, STRANDED_LIMIT);
         o.stranded_timers.update(facts, &routes, is_advancing);
         o.return_timers.update(facts);
         if now < o.handover_not_before || !self.has_lease(now) {

@@ -2,7 +2,6 @@
 //!
 //! All of that runs without vipd's real-time priority, because a large file would keep the processor from HAProxy.
 
-use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::path::Path;
@@ -235,16 +234,11 @@ fn parse_file(
             background::lower_priority();
         }
         number += 1;
-        let text = decode(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes));
+        let text = String::from_utf8_lossy(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes));
         let line = CfgLine::split(&text);
         hasher.line(&line);
         parser.line(&shown, number, &line);
         bytes.clear();
     }
     Ok(())
-}
-
-/// Reads a line that is not UTF-8 as Latin-1, so that each of its bytes counts for the checksum.
-fn decode(line: &[u8]) -> Cow<'_, str> {
-    str::from_utf8(line).map_or_else(|_| line.iter().copied().map(char::from).collect(), Cow::Borrowed)
 }

@@ -199,7 +199,8 @@ impl DeclaredService {
             Arc::make_mut(&mut self.parts).iter_mut().filter(|entry| entry.state == ServicePartState::Unknown)
         {
             if let Some(before) = earlier.get(&entry.part) {
-                (entry.state, entry.has_servers) = (before.state, before.has_servers);
+                entry.state = before.state;
+                entry.has_servers = before.has_servers;
             }
         }
     }
@@ -241,7 +242,7 @@ impl DeclaredService {
 /// If a part comes twice, the first one counts.
 impl FromIterator<DeclaredServicePart> for DeclaredService {
     fn from_iter<T: IntoIterator<Item = DeclaredServicePart>>(parts: T) -> Self {
-        let mut parts = Vec::from_iter(parts);
+        let mut parts: Vec<_> = parts.into_iter().collect();
         parts.sort_by(|one, other| one.part.cmp(&other.part));
         parts.dedup_by(|later, first| later.part == first.part);
         Self { parts: parts.into() }

@@ -30,7 +30,8 @@ impl PortSet {
 /// If there are more than [`PORTS_MAX`] ports, only the lowest are kept.
 impl FromIterator<u16> for PortSet {
     fn from_iter<T: IntoIterator<Item = u16>>(ports: T) -> Self {
-        let mut sorted = BTreeSet::from_iter(ports).into_iter();
+        let ports: BTreeSet<u16> = ports.into_iter().collect();
+        let mut sorted = ports.into_iter();
         Self(std::array::from_fn(|_| sorted.next()))
     }
 }

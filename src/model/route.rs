@@ -74,14 +74,16 @@ impl ObservedRoutes {
                 target.unwrap_or(ObservedRoute::Missing),
             );
         }
-        (self.elastic_ips, self.own_elastic_ips) = (all, own.to_vec());
+        self.elastic_ips = all;
+        self.own_elastic_ips = own.to_vec();
     }
 
     /// If reading the Elastic IPs failed, copies them from `before`, which is an earlier result. The stale data does
     /// not prove where an Elastic IP is now, but still shows which ones exist and which private addresses are taken.
     pub fn keep_elastic_ips_of(&mut self, before: Self) {
         if self.elastic_ip_error.is_some() {
-            (self.elastic_ips, self.own_elastic_ips) = (before.elastic_ips, before.own_elastic_ips);
+            self.elastic_ips = before.elastic_ips;
+            self.own_elastic_ips = before.own_elastic_ips;
         }
     }
 

@@ -92,20 +92,20 @@ fn require_leader(shared: &SharedRaftState) -> Result<&Raft, RequestRefusal> {
 /// Like `raft`, but first waits until the current membership and an entry of this term are committed. Until then
 /// openraft refuses every membership change.
 async fn require_settled_leader(shared: &SharedRaftState) -> Result<&Raft, RequestRefusal> {
-    let is_settled = |metrics: &RaftMetrics| {
-        let is_committed = metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
-        let has_own_entry = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
-        !metrics.state.is_leader() || (is_committed && has_own_entry)
-    };
     let wait = require_leader(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(is_settled, "the membership is committed").await;
-    let late = |_| {
+    waited.map_err(|_| {
         RequestRefusal::ChangeUnfinished(format!(
             "no majority committed the last change within {CHANGE_DEADLINE:?}"
         ))
-    };
-    waited.map_err(late)?;
+    })?;
     require_leader(shared)
+}
+
+fn is_settled(metrics: &RaftMetrics) -> bool {
+    let is_committed = metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
+    let has_own_entry = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
+    !metrics.state.is_leader() || (is_committed && has_own_entry)
 }
 
 pub(super) fn is_voter(shared: &SharedRaftState, id: Incarnation) -> bool {
@@ -155,7 +155,7 @@ async fn add_voter(
     write_promotion(shared, new, members).await
 }
 
-/// Writes a membership change to the log. The caller must hold the `changing` lock. A removed voter leaves the cluster
+/// Writes a membership change to the log. The caller must hold `membership_lock`. A removed voter leaves the cluster
 /// entirely, rather than becoming a learner.
 pub(super) async fn write(
     shared: &SharedRaftState,
@@ -176,19 +176,27 @@ pub(super) async fn write_promotion(
     new: Incarnation,
     members: RaftMembershipChange,
 ) -> Result<(), RequestRefusal> {
-    let has_it = |metrics: &RaftMetrics| {
-        let taken_in = metrics.membership_config.log_id().as_ref();
-        let matched = metrics.replication.as_ref().map(|replication| replication.get(&new.0));
-        matched.map(|matched| matched.is_some_and(|matched| matched.as_ref() >= taken_in))
-    };
-    // Stop waiting if this member no longer leads, because only a leader knows the replication progress.
-    let over = |metrics: &RaftMetrics| has_it(metrics) != Some(false) || mutant::on(Mutant::VoterKnowsItIsIn);
     let wait = require_leader(shared)?.wait(Some(CHANGE_DEADLINE));
-    let waited = wait.metrics(over, "the new voter knows that it is in").await;
+    // Stop waiting if this member no longer leads, because only a leader knows the replication progress.
+    let waited = wait
+        .metrics(
+            |metrics| {
+                has_replicated_membership(metrics, new) != Some(false) || mutant::on(Mutant::VoterKnowsItIsIn)
+            },
+            "the new voter knows that it is in",
+        )
+        .await;
     let metrics = waited.map_err(|_| catch_up_timeout_refusal(CHANGE_DEADLINE))?;
-    has_it(&metrics).ok_or(RequestRefusal::NotLeader)?;
+    has_replicated_membership(&metrics, new).ok_or(RequestRefusal::NotLeader)?;
     let committed_leader_id = metrics.vote.leader_id.to_committed();
     write_if(shared, members, Some(Precondition::CommittedLeaderId { committed_leader_id })).await
+}
+
+/// Returns `None` if this member no longer leads.
+fn has_replicated_membership(metrics: &RaftMetrics, new: Incarnation) -> Option<bool> {
+    let taken_in = metrics.membership_config.log_id().as_ref();
+    let matched = metrics.replication.as_ref().map(|replication| replication.get(&new.0));
+    matched.map(|matched| matched.is_some_and(|matched| matched.as_ref() >= taken_in))
 }
 
 async fn write_if(
@@ -250,7 +258,7 @@ async fn admit_learner(
     Ok(())
 }
 
-/// Adds a learner and waits until it has caught up. The caller must hold the `changing` lock.
+/// Adds a learner and waits until it has caught up. The caller must hold `membership_lock`.
 pub(super) async fn add_learner(
     shared: &SharedRaftState,
     id: Incarnation,
@@ -289,20 +297,23 @@ async fn identify_newcomer(
         Ok(there) => there,
         Err(error) => return Ok(Err(error.to_string())),
     };
-    let another =
-        |who: String| RequestRefusal::OtherMemberAtAddress(member.peer.clone(), who, member.name.clone());
     if there.member != member.name.as_str() {
-        return Err(another(there.member));
+        return Err(other_member_at(member, there.member));
     }
     let id = Incarnation(there.incarnation);
     if shared.nodes().get(&id).is_some_and(|node| node.name != there.member) {
-        return Err(another(format!("a data directory that is a member already ({id})")));
+        return Err(other_member_at(member, format!("a data directory that is a member already ({id})")));
     }
     match ClusterId::from_bytes(&there.group) {
         Some(group) if Some(group) == shared.store.group() => Ok(Ok(id)),
-        Some(group) => {
-            Err(another(format!("{} of another cluster (id {:.8})", there.member, group.to_string())))
-        }
+        Some(group) => Err(other_member_at(
+            member,
+            format!("{} of another cluster (id {:.8})", there.member, group.to_string()),
+        )),
         None => Ok(Err("it has not found this cluster yet".to_owned())),
     }
+}
+
+fn other_member_at(member: &MemberDescription, who: String) -> RequestRefusal {
+    RequestRefusal::OtherMemberAtAddress(member.peer.clone(), who, member.name.clone())
 }

@@ -108,9 +108,9 @@ impl CloneDetector {
         self.changed.notified().await;
     }
 
-    pub(super) fn new(began: Time) -> Self {
+    pub(super) fn new(process_started_at: Time) -> Self {
         Self {
-            process_started_at: began,
+            process_started_at,
             is_clone: AtomicBool::new(false),
             changed: Notify::new(),
             hosts: Mutex::default(),
@@ -125,11 +125,11 @@ impl CloneDetector {
         self.is_clone.load(Ordering::Relaxed)
     }
 
-    /// Records that `process` answered a request at the address of `member`. `asked` is when the request was sent.
-    pub(super) fn note_response(&self, member: Incarnation, process: u64, asked: Time) {
+    /// Records that `process` answered a request at the address of `member`.
+    pub(super) fn note_response(&self, member: Incarnation, process: u64, request_sent_at: Time) {
         let mut hosts = self.hosts.lock();
         let source = hosts.responders.get(&member).and_then(|resident| resident.source);
-        hosts.responders.insert(member, RespondingProcess { process, request_sent_at: asked, source });
+        hosts.responders.insert(member, RespondingProcess { process, request_sent_at, source });
     }
 
     /// Returns when we sent the last report that `member` has answered.

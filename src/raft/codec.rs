@@ -310,7 +310,8 @@ impl ProtoConvertible for AppendEntriesRequest<TypeConfig> {
             if id.index != index || id.leader_id.term < term {
                 return Err(CodecError::NotConsecutive { found: id, expected: index });
             }
-            (term, index) = (id.leader_id.term, id.index + 1);
+            term = id.leader_id.term;
+            index = id.index + 1;
             entries.push(entry);
         }
         if term > vote.leader_id.term {

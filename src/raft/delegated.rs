@@ -18,7 +18,7 @@ pub struct DelegatedRequest {
 #[derive(Clone, Default, Debug)]
 pub struct OperatorIdentity {
     pub name: String,
-    /// The operator's role, as returned by `tls::Role::label`.
+    /// The operator's role, as the name of an `AccessRole`.
     pub role: String,
 }
 

@@ -90,22 +90,24 @@ fn drop_log(store: &dyn DurableState, ledger: Option<&Ledger>) -> Result<DropLog
 
 /// Describes how the orders and the members differ. An operator may have changed either ledger since the histories have split.
 fn describe_differences(dropped: &Ledger, now: &Ledger) -> Vec<String> {
-    let orders = |ledger: &Ledger, other: &Ledger| {
-        let added = ledger.members.difference(&other.members).filter(|name| !other.removed.contains(name));
-        let removed = ledger.removed.iter().filter(|name| other.members.contains(*name));
-        let mut orders = Vec::from_iter(added.map(|name| format!("the addition of {name}")));
-        orders.extend(removed.map(|name| format!("the removal of {name}")));
-        orders.extend(ledger.drained.difference(&other.drained).map(|name| format!("the drain of {name}")));
-        orders.extend((ledger.paused.is_some() && other.paused.is_none()).then(|| "the pause".to_owned()));
-        orders
-    };
-    let lacking = orders(dropped, now)
+    let lacking = orders_only_in(dropped, now)
         .into_iter()
         .map(|order| format!("lacks {order}: repeat it, if it is still wanted"));
-    let extra = orders(now, dropped)
+    let extra = orders_only_in(now, dropped)
         .into_iter()
         .map(|order| format!("has {order}, which the dropped one did not have"));
     lacking.chain(extra).collect()
+}
+
+/// Describes the operators' orders that `ledger` has and `other` lacks.
+fn orders_only_in(ledger: &Ledger, other: &Ledger) -> Vec<String> {
+    let added = ledger.members.difference(&other.members).filter(|name| !other.removed.contains(name));
+    let removed = ledger.removed.iter().filter(|name| other.members.contains(*name));
+    let mut orders: Vec<String> = added.map(|name| format!("the addition of {name}")).collect();
+    orders.extend(removed.map(|name| format!("the removal of {name}")));
+    orders.extend(ledger.drained.difference(&other.drained).map(|name| format!("the drain of {name}")));
+    orders.extend((ledger.paused.is_some() && other.paused.is_none()).then(|| "the pause".to_owned()));
+    orders
 }
 
 /// Returns true if a log that has the entry `theirs` cannot have the entry that was `applied`.

@@ -247,14 +247,15 @@ async fn found_cluster(
     shared.store.set_group(founding.group).await?;
     fault!(wait "form.founded");
     tracing::info!(group = %abbreviate_cluster_id(founding.group), members = founding.members.len(), "the cluster is founded");
-    let node = |name: &Name| {
-        let listed = shared.configured_members.iter().find(|m| m.name == *name);
-        listed.map_or_else(
-            || MembershipNode { name: name.to_string(), ..MembershipNode::default() },
-            MembershipNode::from,
-        )
-    };
     Ok(ClusterDiscoveryOutcome::Founder(
-        founding.members.iter().map(|(id, name)| (id.0, node(name))).collect(),
+        founding.members.iter().map(|(id, name)| (id.0, founding_node(shared, name))).collect(),
     ))
+}
+
+fn founding_node(shared: &SharedRaftState, name: &Name) -> MembershipNode {
+    let listed = shared.configured_members.iter().find(|m| m.name == *name);
+    listed.map_or_else(
+        || MembershipNode { name: name.to_string(), ..MembershipNode::default() },
+        MembershipNode::from,
+    )
 }

@@ -4,15 +4,15 @@
 //!
 //! ```text
 //!   driver        --propose, transfer, change--> Consensus       --> openraft
-//!   openraft      --append, vote, snapshot-----> Network     --gRPC--> other members
-//!   other members --gRPC-----------------------> PeerService --> openraft
-//!   other members --lifelines------------------> Lifelines
-//!   openraft      --log, vote, snapshot--------> Store (sled and fdatasync)
+//!   openraft      --append, vote, snapshot-----> RaftPeerNetwork --gRPC--> other members
+//!   other members --gRPC-----------------------> PeerService     --> openraft
+//!   other members --lifelines------------------> LifelineAcceptor
+//!   openraft      --log, vote, snapshot--------> RaftStore (sled and fdatasync)
 //!
-//!   driver <-- Event::Acknowledged   Network: an append was acknowledged
+//!   driver <-- Event::Acknowledged   RaftPeerNetwork: an append was acknowledged
 //!          <-- Event::Raft           Consensus::watch: role, term, leader or membership have changed
-//!          <-- Event::LeaderDied     lifeline::keep: this member's lifeline to the leader has ended
-//!          <-- Applied               LedgerStateMachine: the ledger after each batch of entries
+//!          <-- Event::LeaderDied     maintain_lifeline: this member's lifeline to the leader has ended
+//!          <-- AppliedLedger         LedgerStateMachine: the ledger after each batch of entries
 //! ```
 
 #![warn(unreachable_pub)]
@@ -263,7 +263,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
         renewal: ConnectionRenewalAges,
     ) -> Result<Self, RaftStartError> {
         let store: Arc<dyn DurableState> = Arc::new(log.clone());
-        let machine = LedgerStateMachine::new(Arc::clone(&store))?;
+        let state_machine = LedgerStateMachine::new(Arc::clone(&store))?;
         let greeting = proto::HelloRequest {
             cluster: config.cluster.to_string(),
             member: config.member.to_string(),
@@ -288,7 +288,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
             lifelines: LifelineRegistry::default(),
             quarantine: Quarantine::new(config.timing.quarantine()),
             own_membership: removed::OwnMembershipStatus::default(),
-            applied: machine.applied(),
+            applied: state_machine.applied(),
             view_changed: Notify::new(),
             rollback_detector: reverted::DataRollbackDetector::default(),
             lost_data: DataLossTracker::default(),
@@ -304,7 +304,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
             shared: Arc::new(shared),
             timing: config.timing,
             process_started_at: clock::now(),
-            state_machine: machine,
+            state_machine,
         })
     }
 

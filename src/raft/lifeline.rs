@@ -1,10 +1,11 @@
 //! Lifelines: silent connections that close when the process at the other end exits (docs/internals/decisions/0019).
 //!
 //! ```text
-//!   follower: keep() --preface, envelope, term--> leader: Lifelines::hold()   duplicates the descriptor, leaks it
-//!                    <--one byte-----------------
-//!                    <--...silence...------------ nothing but the end of the process closes it: FIN
-//!   FIN --> Promise::see_end, openraft's lease off --> Event::LeaderDied --> decide --> Consensus::campaign
+//!   follower                                       leader
+//!   maintain_lifeline --preface, envelope, term--> LifelineAcceptor::hold duplicates the descriptor, leaks it
+//!                     <--one byte-----------------
+//!                     <--...silence...------------ nothing but the end of the process closes it: FIN
+//!   FIN --> record_leader_death, openraft's lease off --> Event::LeaderDied --> decide --> Consensus::campaign
 //! ```
 //!
 //! Only a FIN counts as evidence that the process has exited. A reset, an error or a message proves nothing. A running
@@ -377,12 +378,12 @@ pub(super) async fn maintain_lifeline(shared: Arc<SharedRaftState>) {
             end = wait_for_end(&mut line) => not_before = on_lifeline_ended(&shared, &mut line, end).await,
             opened = open(&shared, &followed) => {
                 not_before = (followed.term, clock::now() + REOPEN_PAUSE);
-                if let Some(end) = opened {
+                if let Some(connection) = opened {
                     let now = clock::now();
                     let renewal = shared.connections.renewal;
-                    let renew = now + renewal.lifeline;
-                    let ends = now + renewal.max_age;
-                    line = Some(LifelineToLeader { term: followed.term, renew_at: renew, close_at: ends, connection: end });
+                    let renew_at = now + renewal.lifeline;
+                    let close_at = now + renewal.max_age;
+                    line = Some(LifelineToLeader { term: followed.term, renew_at, close_at, connection });
                 }
             }
         }

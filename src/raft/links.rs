@@ -163,9 +163,9 @@ impl GrpcDialer {
         Self::with_closing_age(transport, CLOSING_AGE)
     }
 
-    /// Like [`new`](Self::new), but closes connections when they reach the age `closed_at`.
-    pub fn with_closing_age(transport: ClusterTransport, closed_at: Duration) -> Self {
-        Self { transport, closing_age: closed_at }
+    /// Like [`new`](Self::new), but closes connections when they reach the age `closing_age`.
+    pub fn with_closing_age(transport: ClusterTransport, closing_age: Duration) -> Self {
+        Self { transport, closing_age }
     }
 }
 
@@ -177,7 +177,7 @@ impl PeerDialer for GrpcDialer {
         let whom = ExpectedPeer::Member(member.parse().map_err(|_| wrong())?);
         let transport = self.transport.clone();
         let address = address.to_owned();
-        let closed_at = self.closing_age;
+        let closing_age = self.closing_age;
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let transport = transport.clone();
             let whom = whom.clone();
@@ -185,21 +185,12 @@ impl PeerDialer for GrpcDialer {
             async move {
                 let wire = transport.connect(whom, &address, CONNECT_TIMEOUT).await?;
                 Ok::<_, TransportConnectError>(TokioIo::new(CorkedStream::new(AgeLimitedStream::new(
-                    wire, closed_at,
+                    wire,
+                    closing_age,
                 ))))
             }
         }));
-        let failed = |e: tonic::transport::Error| {
-            let mut status = tonic::Status::unavailable(causes::describe(&e));
-            if causes::find::<tonic::ConnectError>(&e).is_some() {
-                let is_refused = causes::chain(&e)
-                    .filter_map(|cause| cause.downcast_ref::<io::Error>())
-                    .any(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-                status.set_source(Arc::new(NotConnectedError { is_refused }));
-            }
-            status
-        };
-        Ok(BoxCloneSyncService::new(tower::ServiceExt::map_err(channel, failed)))
+        Ok(BoxCloneSyncService::new(tower::ServiceExt::map_err(channel, unavailable_status)))
     }
 
     fn lifeline(
@@ -219,6 +210,17 @@ impl PeerDialer for GrpcDialer {
             Ok(lifeline::establish(wire, greeting).await?)
         })
     }
+}
+
+fn unavailable_status(e: tonic::transport::Error) -> tonic::Status {
+    let mut status = tonic::Status::unavailable(causes::describe(&e));
+    if causes::find::<tonic::ConnectError>(&e).is_some() {
+        let is_refused = causes::chain(&e)
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+        status.set_source(Arc::new(NotConnectedError { is_refused }));
+    }
+    status
 }
 
 /// The connections, by address.
@@ -250,24 +252,24 @@ pub(super) type ConnectionCertificateIds = [(String, Option<String>); 2];
 
 impl PeerConnectionPool {
     pub(super) fn new(
-        dial: Arc<dyn PeerDialer>,
+        dialer: Arc<dyn PeerDialer>,
         greeting: proto::HelloRequest,
         renewal: ConnectionRenewalAges,
     ) -> Self {
-        Self { dialer: dial, greeting, renewal, by_address: Arc::default() }
+        Self { dialer, greeting, renewal, by_address: Arc::default() }
     }
 
     fn connect(&self, member: &str, address: &str) -> Result<PooledPeerConnection, PeerCallError> {
         let client = self.dialer.client(member, address)?;
         let now = clock::now();
-        let renew = now + self.renewal.grpc;
-        let ends = now + self.renewal.max_age;
+        let renew_at = now + self.renewal.grpc;
+        let close_at = now + self.renewal.max_age;
         Ok(PooledPeerConnection {
             member: member.to_owned(),
             client,
             silent_since: None,
-            renew_at: renew,
-            close_at: ends,
+            renew_at,
+            close_at,
             certificates: None,
         })
     }

@@ -147,7 +147,7 @@ impl SharedRaftState {
         let now = clock::now();
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
         // The response does not say whether the peer has seen the leader exit, so pass `Term(0)` for "no exit seen".
-        // `may_vote` releases the promise early only if both members have seen the exit.
+        // `check_may_vote` releases the promise early only if both members have seen the exit.
         let bound = !self.promise.lock().may_vote(now, Term(0));
         if leads || bound || at > MAX_TERM_OR_INDEX {
             tracing::debug!(at, leads, bound, "ignoring a report that the cluster has removed this member");

@@ -110,7 +110,8 @@ impl ReportExchange {
             // response, because it may be newer. No change is lost, since the member reports again after each change.
             let is_overtaken = |at: Time| took.is_some_and(|took| arrived.since(at) < took);
             if let Some((at, newer)) = heard.get(&name).filter(|(at, _)| is_overtaken(*at)) {
-                (arrived, theirs) = (*at, proto::Member::clone(newer));
+                arrived = *at;
+                theirs = proto::Member::clone(newer);
             }
             let known = heard.get(&name).map(|(_, member)| member);
             // If the sender has just lost contact with a third member, exchange reports at once. The sender needs to
@@ -208,7 +209,8 @@ pub(super) async fn run(shared: Arc<SharedRaftState>) {
                 let others = shared.other_nodes();
                 shared.reports.retain_members(&others);
                 shared.clone_detector.retain_members(&others);
-                (due, next_round) = (others.into_iter().collect(), clock::now() + REPORT_INTERVAL);
+                due = others.into_iter().collect();
+                next_round = clock::now() + REPORT_INTERVAL;
             }
         }
         for (id, node) in due.extract_if(.., |id, _| called.insert(*id)) {

@@ -448,14 +448,14 @@ impl Peer for PeerService {
     async fn forward(&self, request: Request<proto::ForwardRequest>) -> GrpcResult<proto::ForwardResponse> {
         let (principal, request) = split_request(request)?;
         self.0.admit(&principal, request.envelope.as_ref())?;
-        let verb = request.verb.ok_or_else(|| malformed("no command in it"))?;
+        let command = request.verb.ok_or_else(|| malformed("no command in it"))?;
         let delegation_handler =
             self.0.delegation_handler.get().ok_or_else(|| Status::unavailable("this member is starting"))?;
-        let who = OperatorIdentity {
+        let operator = OperatorIdentity {
             name: request.who.chars().take(OPERATOR_NAME_MAX).collect(),
             role: request.role,
         };
-        let delegated = DelegatedRequest { command: verb, sender: principal, operator: who };
+        let delegated = DelegatedRequest { command, sender: principal, operator };
         Ok(Response::new(proto::ForwardResponse { answer: Some(delegation_handler(delegated).await) }))
     }
 }

@@ -42,7 +42,8 @@ impl<T: Clone + PartialEq + Default> ChangeLogLimiter<T> {
 
     fn observe_within(&mut self, lines_max: u32, now: Time, value: &T) -> Option<LoggableChange<T>> {
         if *value != self.seen {
-            (self.seen, self.changes) = (value.clone(), self.changes.saturating_add(1));
+            self.seen = value.clone();
+            self.changes = self.changes.saturating_add(1);
         }
         self.window.advance(now);
         if self.changes == 0 || !self.window.admit(now, lines_max) {

@@ -70,12 +70,7 @@ pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, DnsLooku
 /// Returns the names whose last lookup failed recently, including those that still have cached addresses.
 pub fn failures() -> Vec<DnsLookupError> {
     let mut names = NAMES.lock();
-    let failure = |(name, entry): (&String, &mut DnsCacheEntry)| {
-        entry.fail_if_overdue(name);
-        let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
-        if is_recent || entry.pending.is_some() { entry.failure.clone() } else { None }
-    };
-    names.iter_mut().filter_map(failure).collect()
+    names.iter_mut().filter_map(|(name, entry)| entry.current_failure(name)).collect()
 }
 
 fn with_entry<T>(name: &str, change: impl FnOnce(&mut DnsCacheEntry) -> T) -> T {
@@ -141,7 +136,8 @@ impl DnsCacheEntry {
         if self.pending.is_some() || has_just_failed {
             return;
         }
-        let ((running, end), asked) = (watch::channel(()), name.to_owned());
+        let (running, end) = watch::channel(());
+        let asked = name.to_owned();
         let thread = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
             let answer = ask(&asked);
             with_entry(&asked, |entry| entry.finish(&asked, answer));
@@ -154,7 +150,8 @@ impl DnsCacheEntry {
     }
 
     fn finish(&mut self, name: &str, answer: io::Result<Vec<IpAddr>>) {
-        (self.pending, self.ended) = (None, Some(Instant::now()));
+        self.pending = None;
+        self.ended = Some(Instant::now());
         match answer {
             Ok(addresses) if addresses.is_empty() => self.fail(name, "it has no address"),
             Ok(addresses) => {
@@ -176,6 +173,12 @@ impl DnsCacheEntry {
         if is_overdue && self.failure.is_none() {
             self.fail(name, "no DNS server has answered in time");
         }
+    }
+
+    fn current_failure(&mut self, name: &str) -> Option<DnsLookupError> {
+        self.fail_if_overdue(name);
+        let is_recent = self.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
+        if is_recent || self.pending.is_some() { self.failure.clone() } else { None }
     }
 
     /// Records a failed lookup. Of several consecutive failures, only the first is logged.

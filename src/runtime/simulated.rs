@@ -3,7 +3,7 @@
 //! two polls.
 //!
 //! ```text
-//!   Simulation (true time, seeded) --polls--> task of a Host
+//!   Simulation (true time, seeded) --polls--> task of a SimulatedHost
 //!                                              | killed: the task is dropped
 //!                                              | frozen: kept until it is thawed
 //!                                              '-> polled, with its host as the current one

@@ -46,16 +46,9 @@ pub(super) fn policy(message: &str) -> String {
 /// Returns advice on how to grant the permission for a denied call.
 pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
     let caller = IamPrincipal::of(message);
-    let of_organization = |kind: &str| {
-        let account = caller.account.map_or("this account".to_owned(), |id| format!("account {id}"));
-        format!(
-            "no line in a role's policy helps: whoever manages the AWS organization has to allow ec2:{action} in the \
-             {kind} control policies that apply to {account}"
-        )
-    };
     match IamPolicyKind::of(message) {
-        IamPolicyKind::ServiceControl => of_organization("service"),
-        IamPolicyKind::ResourceControl => of_organization("resource"),
+        IamPolicyKind::ServiceControl => organization_advice("service", action, &caller),
+        IamPolicyKind::ResourceControl => organization_advice("resource", action, &caller),
         IamPolicyKind::VpcEndpoint => format!(
             "allow ec2:{action} in the policy of the VPC endpoint for EC2: aws ec2 describe-vpc-endpoints shows it, \
              aws ec2 modify-vpc-endpoint --policy-document changes it (it replaces the whole policy: keep what it allows \
@@ -74,6 +67,14 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
         }
         IamPolicyKind::Identity => statement_to_add(action, resource, &caller),
     }
+}
+
+fn organization_advice(kind: &str, action: &str, caller: &IamPrincipal<'_>) -> String {
+    let account = caller.account.map_or("this account".to_owned(), |id| format!("account {id}"));
+    format!(
+        "no line in a role's policy helps: whoever manages the AWS organization has to allow ec2:{action} in the \
+         {kind} control policies that apply to {account}"
+    )
 }
 
 fn statement_to_add(action: &str, resource: &str, caller: &IamPrincipal<'_>) -> String {

@@ -23,8 +23,8 @@ pub(super) struct CorkedStream<W> {
 }
 
 impl<W: AsyncWrite + Unpin> CorkedStream<W> {
-    pub(super) fn new(wire: W) -> Self {
-        Self { stream: wire, buffer: BytesMut::new(), has_yielded: false }
+    pub(super) fn new(stream: W) -> Self {
+        Self { stream, buffer: BytesMut::new(), has_yielded: false }
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -119,7 +119,8 @@ fn drop_connections(mine: &mut proto::Member) {
 
 fn drop_server_counts(mine: &mut proto::Member) {
     for part in mine.declared.iter_mut().flat_map(|declared| &mut declared.parts) {
-        (part.servers_up, part.servers) = (None, None);
+        part.servers_up = None;
+        part.servers = None;
     }
 }
 
@@ -149,7 +150,8 @@ fn drop_later_errors(mine: &mut proto::Member) {
 }
 
 fn cut_texts(mine: &mut proto::Member) {
-    (mine.cloud_error_parts, mine.not_eligible_parts) = (None, None);
+    mine.cloud_error_parts = None;
+    mine.not_eligible_parts = None;
     mine.rights.iter_mut().for_each(|right| right.error_parts = None);
     let texts = [
         &mut mine.zone,

@@ -39,7 +39,7 @@ pub(super) struct StoreCore {
     founding_record: Mutex<Option<Vec<u8>>>,
     generation: AtomicU64,
     lease_saved_ms: AtomicU64,
-    /// The highest value of `StoreHead::change` that is known to be durable.
+    /// The highest value of `StoreHead::change_count` that is known to be durable.
     saved_changes: AtomicU64,
     /// The first failure. Nothing is saved after it.
     first_failure: OnceLock<String>,
@@ -104,7 +104,7 @@ impl StoreCore {
             },
         };
         verify::against_mark(stored.as_ref(), found).map_err(StoreError::damaged(dir))?;
-        let fresh = stored.is_none();
+        let is_fresh = stored.is_none();
         let head = match stored {
             Some(head) => {
                 verify::identity(&head, dir, cluster, member)?;
@@ -120,7 +120,7 @@ impl StoreCore {
         let generation = blob_generations.iter().flatten().map(|b| b.generation).max();
         let core = Self {
             dir: dir.to_owned(),
-            is_fresh: fresh,
+            is_fresh,
             has_dropped_log: dir.join(dir::DIVERGED_MARKER).exists(),
             db,
             meta,
@@ -150,9 +150,9 @@ impl StoreCore {
         self.check_write(self.meta.remove(COMMITTED_KEY))?;
         self.update_head(|head| {
             let empty = StoreHead::new(head.cluster.clone(), head.member.clone(), head.incarnation);
-            let StoreHead { cluster_id: group, longest_lease_ms, vote, change_count: change, .. } = *head;
+            let StoreHead { cluster_id, longest_lease_ms, vote, change_count, .. } = *head;
             let vote = vote.map(|vote| Vote { committed: false, ..vote });
-            *head = StoreHead { cluster_id: group, longest_lease_ms, vote, change_count: change, ..empty };
+            *head = StoreHead { cluster_id, longest_lease_ms, vote, change_count, ..empty };
             Ok(())
         })
     }
@@ -220,7 +220,7 @@ impl StoreCore {
         *self.founding_record.lock() = bytes;
     }
 
-    /// Returns the highest value of `StoreHead::change` that is known to be durable.
+    /// Returns the highest value of `StoreHead::change_count` that is known to be durable.
     pub(super) fn saved_changes(&self) -> u64 {
         self.saved_changes.load(Ordering::Acquire)
     }

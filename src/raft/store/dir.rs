@@ -146,28 +146,29 @@ pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
         return Ok(());
     }
     let aside = dir.join(SET_ASIDE_DIR);
-    let moved = || {
-        if db_dir(dir).exists() {
-            match std::fs::remove_dir_all(&aside) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
-            DirBuilder::new().mode(0o700).create(&aside)?;
-            std::fs::rename(db_dir(dir), aside.join("db"))?;
-        }
-        match std::fs::rename(dir.join("mark"), aside.join("mark")) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        File::open(dir)?.sync_all()?;
-        std::fs::remove_file(&abandoned)
-    };
-    moved().map_err(StoreError::unwritable(dir))?;
+    move_aside(dir, &aside, &abandoned).map_err(StoreError::unwritable(dir))?;
     tracing::warn!(
         "this member starts with an empty log and gets it from the others; its old data is in {}, and may be deleted",
         aside.display()
     );
     sync(dir)
+}
+
+fn move_aside(dir: &Path, aside: &Path, abandoned: &Path) -> std::io::Result<()> {
+    if db_dir(dir).exists() {
+        match std::fs::remove_dir_all(aside) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        DirBuilder::new().mode(0o700).create(aside)?;
+        std::fs::rename(db_dir(dir), aside.join("db"))?;
+    }
+    match std::fs::rename(dir.join("mark"), aside.join("mark")) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    File::open(dir)?.sync_all()?;
+    std::fs::remove_file(abandoned)
 }
 
 fn read_lock_holder(file: &File) -> String {

@@ -72,7 +72,7 @@ impl StoreError {
         matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    /// Builds the error that [`Store::open`](super::Store::open) returns if sled panics while reading `path`. The panic
+    /// Builds the error that [`open`](super::RaftStore::open) returns if sled panics while reading `path`. The panic
     /// can be caught only in a build that unwinds.
     pub fn unreadable(path: &Path, panic: String) -> Self {
         Self::damaged(path)(StoreDamage::Unreadable(panic))

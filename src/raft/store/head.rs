@@ -151,7 +151,7 @@ impl StoreHead {
         if stored.format > FORMAT_VERSION {
             return Ok(DecodedStoreHead::NewerFormat(stored.format));
         }
-        let group = match stored.group.as_slice() {
+        let cluster_id = match stored.group.as_slice() {
             [] => None,
             bytes => Some(ClusterId::from_bytes(bytes).ok_or(StoreDamage::Head)?),
         };
@@ -159,7 +159,7 @@ impl StoreHead {
             cluster: stored.cluster,
             member: stored.member,
             incarnation: stored.incarnation,
-            cluster_id: group,
+            cluster_id,
             longest_lease_ms: stored.longest_lease_ms,
             vote: read(stored.vote)?,
             purged: read(stored.purged)?,

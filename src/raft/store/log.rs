@@ -56,7 +56,8 @@ impl StoreCore {
                 }
                 let (record, next) = record::encode(entry, link)?;
                 records.push((found, record));
-                (last, link) = (Some(entry.log_id), next);
+                last = Some(entry.log_id);
+                link = next;
             }
             for (index, record) in records {
                 self.check_write(cells::put(&self.log, &log_key(index), &record))?;
@@ -65,7 +66,8 @@ impl StoreCore {
             // any vote, and vipd refuses to open a store that has a log but no vote (FAULTS 15).
             let incarnation = head.incarnation;
             head.vote.get_or_insert_with(|| Vote::new(0, incarnation));
-            (head.last, head.last_checksum) = (last, link);
+            head.last = last;
+            head.last_checksum = link;
             Ok(())
         })
     }
@@ -82,7 +84,8 @@ impl StoreCore {
             self.read_record(keep.map_or(0, |id| id.index))?.checksum
         };
         self.update_head(|head| {
-            (head.last, head.last_checksum) = (keep, link);
+            head.last = keep;
+            head.last_checksum = link;
             Ok(())
         })?;
         for key in self.log.range(log_key(keep.next_index())..).keys() {
@@ -107,9 +110,11 @@ impl StoreCore {
             0
         };
         self.update_head(|head| {
-            (head.purged, head.purged_checksum) = (Some(upto), link);
+            head.purged = Some(upto);
+            head.purged_checksum = link;
             if last <= Some(upto.index) {
-                (head.last, head.last_checksum) = (Some(upto), link);
+                head.last = Some(upto);
+                head.last_checksum = link;
             }
             Ok(())
         })

@@ -23,9 +23,9 @@ const USED_BYTES: usize = 36;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct SaveMark {
     pub incarnation: u64,
-    /// The value of `Head::change` when the last save began.
+    /// The value of `StoreHead::change_count` when the last save began.
     pub begun_change: u64,
-    /// The highest value of `Head::change` that this member may have reported as saved.
+    /// The highest value of `StoreHead::change_count` that this member may have reported as saved.
     pub saved_change: u64,
 }
 
@@ -127,13 +127,13 @@ impl SaveMarkFile {
         (&file).take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes)?;
         let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
         let found = pick_newer(SaveMark::decode(one), SaveMark::decode(other));
-        let marked = match found {
-            SaveMarkContents::Valid(marked) => marked,
+        let current = match found {
+            SaveMarkContents::Valid(current) => current,
             SaveMarkContents::Empty | SaveMarkContents::NewerFormat(_) | SaveMarkContents::Unreadable => {
                 SaveMark::default()
             }
         };
-        Ok((Self { file, current: marked, writes: 0 }, found))
+        Ok((Self { file, current, writes: 0 }, found))
     }
 
     /// Resets the mark for a new `incarnation`, and syncs it to disk.

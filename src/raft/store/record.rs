@@ -50,11 +50,11 @@ pub(super) fn build_record(index: u64, before: u32, body: &[u8]) -> Vec<u8> {
 /// entry.
 pub(super) fn decode(index: u64, record: &[u8]) -> Result<StoredLogEntry, StoreDamage> {
     let bad = || StoreDamage::Record { index };
-    let (found, rest) = record.split_first_chunk().ok_or_else(bad)?;
-    let (before, body) = rest.split_first_chunk().ok_or_else(bad)?;
-    let found = u32::from_le_bytes(*found);
-    let before = u32::from_le_bytes(*before);
-    if found != chain_checksum(index, before, body) {
+    let (checksum, rest) = record.split_first_chunk().ok_or_else(bad)?;
+    let (previous_checksum, body) = rest.split_first_chunk().ok_or_else(bad)?;
+    let checksum = u32::from_le_bytes(*checksum);
+    let previous_checksum = u32::from_le_bytes(*previous_checksum);
+    if checksum != chain_checksum(index, previous_checksum, body) {
         return Err(bad());
     }
     let message = proto::Entry::decode(body).map_err(|_| bad())?;
@@ -62,5 +62,5 @@ pub(super) fn decode(index: u64, record: &[u8]) -> Result<StoredLogEntry, StoreD
     if entry.log_id.index != index {
         return Err(bad());
     }
-    Ok(StoredLogEntry { entry, checksum: found, previous_checksum: before })
+    Ok(StoredLogEntry { entry, checksum, previous_checksum })
 }

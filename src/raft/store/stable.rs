@@ -95,7 +95,7 @@ pub trait DurableState: Send + Sync + 'static {
     /// Records that this incarnation belongs to `group`. Fails if the log already has entries from a different cluster.
     fn set_group(&self, group: ClusterId) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// Returns the founding record stored by [`set_forming`](Self::set_forming).
+    /// Returns the founding record stored by [`set_founding_record`](Self::set_founding_record).
     fn forming(&self) -> Option<Vec<u8>>;
 
     /// Stores the record of the cluster's founding (at most 64 KiB). Passing an empty slice removes the record.

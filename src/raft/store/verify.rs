@@ -128,7 +128,9 @@ fn check_checksum_chain(core: &StoreCore, head: &StoreHead) -> Result<(), StoreE
         if record.previous_checksum != link {
             return Err(core.damaged(StoreDamage::BrokenChecksumChain { index: next }));
         }
-        (link, last, next) = (record.checksum, Some(record.entry.log_id), next + 1);
+        link = record.checksum;
+        last = Some(record.entry.log_id);
+        next += 1;
     }
     if last != head.last || link != head.last_checksum {
         let found = last.map(|id| id.index);

@@ -168,7 +168,8 @@ impl SimulationExecutor {
 
     fn release(&mut self, id: usize, waker: Waker) {
         let slot = &mut self.slots[id];
-        (slot.spare_waker, slot.deadline) = (Some(waker), NEVER);
+        slot.spare_waker = Some(waker);
+        slot.deadline = NEVER;
         self.free.push(id);
     }
 }

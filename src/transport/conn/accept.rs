@@ -1,8 +1,8 @@
 //! Accepts connections and identifies their callers.
 //!
 //! ```text
-//!   TCP --accept--> a task each, at most UNKNOWN_MAX --handshake--> Caller --> tonic, or a lifeline
-//!   unix --accept--> SO_PEERCRED --------------------------------> Caller --> tonic
+//!   TCP --accept--> a task each, at most UNKNOWN_MAX --handshake--> RpcCaller --> tonic, or a lifeline
+//!   unix --accept--> SO_PEERCRED --------------------------------> RpcCaller --> tonic
 //! ```
 
 use std::collections::VecDeque;

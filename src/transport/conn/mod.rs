@@ -2,8 +2,8 @@
 //! authorizes their callers.
 //!
 //! ```text
-//!   TCP  --accept--> handshake (TLS) --> detect --> limiter --> Caller --> authorize --> rpc, raft
-//!   unix --accept--> socket (SO_PEERCRED) ------> limiter --> Caller --> authorize --> rpc
+//!   TCP  --accept--> handshake (TLS) --> detect --> limiter --> RpcCaller --> authorize --> rpc, raft
+//!   unix --accept--> socket (SO_PEERCRED) ------> limiter --> RpcCaller --> authorize --> rpc
 //! ```
 //!
 //! Only the peer port needs `detect`, which separates lifelines from gRPC connections. Lifelines skip the later stages,

@@ -61,9 +61,8 @@ impl UnixSocketAuthenticator {
     /// Creates an authenticator that grants the operator role to root, to the daemon's own user, and to the users in
     /// `group`. The daemon's own group also gets that role, unless it is the `VIEWERS` group.
     pub fn new(group: Option<&str>) -> Result<Self, UnixSocketError> {
-        let id_of = |name: &str| Group::from_name(name).ok().flatten().map(|group| group.gid);
-        let group = group.map(|name| id_of(name).ok_or_else(|| UnixSocketError::NoGroup(name.to_owned())));
-        let own_group = Some(Gid::effective()).filter(|own| id_of(VIEWERS) != Some(*own));
+        let group = group.map(|name| group_id(name).ok_or_else(|| UnixSocketError::NoGroup(name.to_owned())));
+        let own_group = Some(Gid::effective()).filter(|own| group_id(VIEWERS) != Some(*own));
         let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
         Ok(Self { own: (Uid::effective(), own_group), group: group.transpose()?, lookups })
     }
@@ -101,6 +100,10 @@ impl UnixSocketAuthenticator {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660)).map_err(failed)?;
         Ok(listener)
     }
+}
+
+fn group_id(name: &str) -> Option<Gid> {
+    Group::from_name(name).ok().flatten().map(|group| group.gid)
 }
 
 /// Creates a socket that every user may open. The caller has to authorize each connection.

@@ -100,11 +100,11 @@ impl TlsCredentials {
         Self::load(files, ExpectedCertificateHolder::Person)
     }
 
-    fn load(files: TlsFilePaths, wanted: ExpectedCertificateHolder) -> Result<Self, TlsLoadError> {
-        let (version, material) = read(&files, &wanted)?;
+    fn load(files: TlsFilePaths, expected_holder: ExpectedCertificateHolder) -> Result<Self, TlsLoadError> {
+        let (version, material) = read(&files, &expected_holder)?;
         Ok(Self {
             files,
-            expected_holder: wanted,
+            expected_holder,
             offered: Mutex::new(OfferedCrls::new(material.revocations())),
             active: RwLock::new(Arc::new(ActiveTlsState::new(version, material)?)),
             changing: Mutex::default(),
@@ -310,8 +310,6 @@ fn read(
     let version = files.version();
     let material = TlsMaterial::read(files, clock::wall())?;
     let found = &material.identity;
-    let other =
-        |wanted: String| TlsLoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
     match wanted {
         ExpectedCertificateHolder::Member { cluster, name } => {
             let mine = CertificateIdentity {
@@ -320,15 +318,19 @@ fn read(
                 name: name.clone(),
             };
             if *found != mine {
-                return Err(other(mine.to_string()));
+                return Err(wrong_holder(files, found, mine.to_string()));
             }
         }
         ExpectedCertificateHolder::Person if found.role == AccessRole::Member => {
-            return Err(other("for operators and viewers".to_owned()));
+            return Err(wrong_holder(files, found, "for operators and viewers".to_owned()));
         }
         ExpectedCertificateHolder::Person => {}
     }
     Ok((version, material))
+}
+
+fn wrong_holder(files: &TlsFilePaths, found: &CertificateIdentity, wanted: String) -> TlsLoadError {
+    TlsLoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted }
 }
 
 fn client(material: &TlsMaterial, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {

@@ -1,8 +1,9 @@
 //! Warns before a certificate expires, and when a revocation list is overdue.
 //!
 //! ```text
-//!   30 days left --> Ends{30} --7--> Ends{7} --1--> Ends{1} --0--> Over      each is logged when it begins, and
-//!   before its begin: NotYet      a list past its next update: ListOverdue   then once a day while it lasts
+//!   30 days left --> ExpiresSoon{30} --7--> ExpiresSoon{7} --1--> ExpiresSoon{1} --0--> Expired
+//!   before its begin: NotYetValid      a list past its next update: ListOverdue
+//!   each is logged when it begins, and then once a day while it lasts
 //! ```
 //!
 //! If a certificate is valid for less than 90 days, the thresholds are fractions of its lifetime. This keeps a newly
@@ -71,14 +72,17 @@ impl CertificateLifetime {
 
     /// Describes the time until expiry, for use in all messages: `ends in 24 days`, `ends in 5 hours` or `has expired`.
     pub fn ending(self, now: WallMs) -> String {
-        let many = |n: i64, unit: &str| format!("ends in {n} {unit}{}", if n == 1 { "" } else { "s" });
         match self.seconds_left(now) {
             ..0 => "has expired".to_owned(),
-            s if s >= 2 * 86_400 => many(s / 86_400, "day"),
-            s if s >= 2 * 3600 => many(s / 3600, "hour"),
-            s => many(s / 60, "minute"),
+            s if s >= 2 * 86_400 => ends_in(s / 86_400, "day"),
+            s if s >= 2 * 3600 => ends_in(s / 3600, "hour"),
+            s => ends_in(s / 60, "minute"),
         }
     }
+}
+
+fn ends_in(n: i64, unit: &str) -> String {
+    format!("ends in {n} {unit}{}", if n == 1 { "" } else { "s" })
 }
 
 fn seconds(from: WallMs, to: WallMs) -> i64 {

@@ -71,16 +71,18 @@ impl FromStr for CertificateIdentity {
     type Err = CertificateIdentityError;
 
     fn from_str(text: &str) -> Result<Self, CertificateIdentityError> {
-        let parse = || {
-            let mut parts = text.strip_prefix("spiffe://")?.split('/');
-            let cluster = parts.next()?.parse().ok()?;
-            let role = parts.next()?;
-            let role = role.parse().ok()?;
-            let name = parts.next()?.parse().ok()?;
-            parts.next().is_none().then_some(CertificateIdentity { cluster, role, name })
-        };
-        parse().ok_or_else(|| CertificateIdentityError::NotAnIdentity(text.chars().take(200).collect()))
+        parse_spiffe_id(text)
+            .ok_or_else(|| CertificateIdentityError::NotAnIdentity(text.chars().take(200).collect()))
     }
+}
+
+fn parse_spiffe_id(text: &str) -> Option<CertificateIdentity> {
+    let mut parts = text.strip_prefix("spiffe://")?.split('/');
+    let cluster = parts.next()?.parse().ok()?;
+    let role = parts.next()?;
+    let role = role.parse().ok()?;
+    let name = parts.next()?.parse().ok()?;
+    parts.next().is_none().then_some(CertificateIdentity { cluster, role, name })
 }
 
 impl CertificateIdentity {

@@ -116,8 +116,8 @@ impl TlsMaterial {
             Some(path) => read_lists(path, &signers)?,
             None => Vec::new(),
         };
-        let issued = CertificateChainVerifier::new(Arc::new(roots), CrlStore::new(signers, lists))?;
-        issued
+        let chain_verifier = CertificateChainVerifier::new(Arc::new(roots), CrlStore::new(signers, lists))?;
+        chain_verifier
             .check(identity.role, &key.cert, now.max(from))
             .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
         Ok(Self {
@@ -128,7 +128,7 @@ impl TlsMaterial {
             serial,
             from,
             until,
-            chain_verifier: issued,
+            chain_verifier,
         })
     }
 
@@ -258,12 +258,17 @@ fn signing_key(
 /// Moves our own certificate to the front of `chain`, as TLS requires. This is needed because many CAs deliver chains
 /// with the root first. The order of the remaining certificates does not matter.
 fn put_own_first(chain: &mut [CertificateDer<'static>], key: &Arc<dyn SigningKey>) {
-    let has_key = |der: &CertificateDer<'static>| {
-        CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match().is_ok()
-    };
-    if let Some(own) = chain.iter().position(has_key).or_else(|| chain.iter().position(|der| !is_ca(der))) {
+    if let Some(own) = chain
+        .iter()
+        .position(|der| matches_key(der, key))
+        .or_else(|| chain.iter().position(|der| !is_ca(der)))
+    {
         chain.swap(0, own);
     }
+}
+
+fn matches_key(der: &CertificateDer<'static>, key: &Arc<dyn SigningKey>) -> bool {
+    CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match().is_ok()
 }
 
 fn is_ca(der: &CertificateDer<'_>) -> bool {
@@ -298,12 +303,16 @@ pub(super) fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs),
 /// CA, uses the one that expires later.
 fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<CertificateLifetime> {
     let chain = parse_all(chain);
-    let is_issuer = |der: &&CertificateDer<'_>| {
-        X509Certificate::from_der(der)
-            .is_ok_and(|(_, ca)| chain.iter().any(|issued| issued.issuer().as_raw() == ca.subject().as_raw()))
-    };
-    let lifetimes = cas.iter().filter(is_issuer).filter_map(|ca| validity(std::slice::from_ref(ca)).ok());
+    let lifetimes = cas
+        .iter()
+        .filter(|ca| has_issued_any(ca, &chain))
+        .filter_map(|ca| validity(std::slice::from_ref(ca)).ok());
     lifetimes.map(|(from, until)| CertificateLifetime { from, until }).max_by_key(|lifetime| lifetime.until)
+}
+
+fn has_issued_any(der: &CertificateDer<'_>, chain: &[X509Certificate<'_>]) -> bool {
+    X509Certificate::from_der(der)
+        .is_ok_and(|(_, ca)| chain.iter().any(|issued| issued.issuer().as_raw() == ca.subject().as_raw()))
 }
 
 pub(super) fn wall(unix_s: i64) -> WallMs {

@@ -2,10 +2,10 @@
 //! DNS name.
 //!
 //! ```text
-//!   ca, cert, key --Material::read: they fit, name this member, have not expired--> Credentials
-//!                                                         reload() replaces all of it, or nothing
-//!   Credentials --accept(Port)-----------> a stream and its Principal, whose role this port accepts
-//!               '-connect(ExpectedPeer)--> a stream to the expected member, or an error
+//!   ca, cert, key --TlsMaterial::read: they fit, name this member, have not expired--> TlsCredentials
+//!                                                            reload() replaces all of it, or nothing
+//!   TlsCredentials --accept(ListenerPortKind)--> a stream and its CallerPrincipal, whose role this port accepts
+//!                  '-connect(ExpectedPeer)-----> a stream to the expected member, or an error
 //!   a reload, or another member's list --> ends each open stream whose certificate is now refused
 //! ```
 //!

@@ -114,13 +114,15 @@ impl CertificateChainVerifier {
         rest: &[CertificateDer<'_>],
         at: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let check = |path: &VerifiedPath<'_>| {
-            if self.revocations.is_revoked(path) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
-        };
         let algorithms = provider().signature_verification_algorithms.all;
         let usage = KeyUsage::client_auth();
         let leaf = EndEntityCert::try_from(leaf)?;
+        let check = |path: &VerifiedPath<'_>| self.check_not_revoked(path);
         leaf.verify_for_usage(algorithms, &self.roots.roots, rest, at, usage, None, Some(&check)).map(drop)
+    }
+
+    fn check_not_revoked(&self, path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
+        if self.revocations.is_revoked(path) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
     }
 
     /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.

@@ -103,12 +103,12 @@ impl TlsCredentials {
     fn restore_from(&self, path: &Path) -> Result<Option<String>, TlsLoadError> {
         let version = FileVersion::of(path);
         let fault = match read(path, self.active().material.revocations()) {
-            Ok(CrlFileContents { lists, integrity: condition }) => {
-                if condition == CrlFileIntegrity::Intact {
+            Ok(CrlFileContents { lists, integrity }) => {
+                if integrity == CrlFileIntegrity::Intact {
                     *self.saved.lock() = Some(SavedCrlVersion { header: header(&lists), version });
                 }
                 self.add_lists(lists)?;
-                if condition != CrlFileIntegrity::Damaged {
+                if integrity != CrlFileIntegrity::Damaged {
                     return Ok(None);
                 }
                 "is damaged".to_owned()

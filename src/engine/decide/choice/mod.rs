@@ -39,7 +39,7 @@ pub(crate) struct PlacementFacts<'a> {
 
 /// Facts about the local member that are not in its report.
 pub(crate) struct LocalFacts<'a> {
-    /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
+    /// Why the local member must not own the VIP. Unlike `PeerReport::ineligible`, this includes a drain.
     pub ineligible: Option<IneligibilityReason>,
     /// The result of the health checks, ignoring any other problem that the member has.
     pub health: &'a Health,

@@ -38,21 +38,27 @@ fn rank<'a>(member: &MemberState<'a>) -> CampaignRank<'a> {
 impl PlacementFacts<'_> {
     /// Returns how many other followers should campaign before this member after the leader has died.
     pub(crate) fn campaign_position(&self) -> usize {
-        let me = &self.members.local;
         let dead_leader = self.raft.leader_name();
-        let is_better = |other: &&MemberState<'_>| {
-            // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
-            // all followers agree on the order. Reports can be missing if the leader dies before the followers have
-            // exchanged any.
-            if !other.has_reported()
-                && matches!(self.objections(other).first(), Some(RequestRefusal::Unreachable(_)))
-            {
-                return (Reverse(other.membership.priority), other.name())
-                    < (Reverse(me.membership.priority), me.name());
-            }
-            self.will_campaign(other) && rank(other) < rank(me)
-        };
-        self.members.others.iter().filter(|other| Some(other.name()) != dead_leader).filter(is_better).count()
+        self.members
+            .others
+            .iter()
+            .filter(|other| Some(other.name()) != dead_leader)
+            .filter(|other| self.campaigns_before_us(other))
+            .count()
+    }
+
+    fn campaigns_before_us(&self, other: &MemberState<'_>) -> bool {
+        let me = &self.members.local;
+        // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
+        // all followers agree on the order. Reports can be missing if the leader dies before the followers have
+        // exchanged any.
+        if !other.has_reported()
+            && matches!(self.objections(other).first(), Some(RequestRefusal::Unreachable(_)))
+        {
+            return (Reverse(other.membership.priority), other.name())
+                < (Reverse(me.membership.priority), me.name());
+        }
+        self.will_campaign(other) && rank(other) < rank(me)
     }
 
     /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still

@@ -142,12 +142,13 @@ impl PlacementFacts<'_> {
     pub(crate) fn expects_candidate(&self) -> bool {
         self.members.others.iter().any(|member| {
             let objections = self.objections(member);
-            let is_brief = |one: &RequestRefusal| {
-                matches!(one, RequestRefusal::Quarantined(_) | RequestRefusal::Lagging(..))
-            };
-            !objections.is_empty() && objections.iter().all(is_brief)
+            !objections.is_empty() && objections.iter().all(is_transient)
         })
     }
+}
+
+fn is_transient(objection: &RequestRefusal) -> bool {
+    matches!(objection, RequestRefusal::Quarantined(_) | RequestRefusal::Lagging(..))
 }
 
 fn why_unhealthy(member: &MemberState<'_>) -> Option<RequestRefusal> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::members::{MemberState, MemberStates};
 use super::reachability::PortFinding;
 use super::service::ServiceGrade;
+use crate::decide::PeerReport;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{DeclaredService, Health, PORTS_MAX, PortSet, ServicePart};
 
@@ -68,9 +69,9 @@ impl TargetDrawback {
         self >= Self::LacksSameParts(0)
     }
 
-    /// What clients would get from a target with this drawback and the grade `service`.
-    pub fn effective_grade(self, service: ServiceGrade) -> ServiceGrade {
-        if self >= Self::LacksNewPart { service.max(ServiceGrade::Partial) } else { service }
+    /// What clients would get from a target with this drawback and `grade`.
+    pub fn effective_grade(self, grade: ServiceGrade) -> ServiceGrade {
+        if self >= Self::LacksNewPart { grade.max(ServiceGrade::Partial) } else { grade }
     }
 }
 
@@ -157,7 +158,8 @@ impl MemberStates<'_> {
         let missing_ports = self.missing_ports(member);
         let is_reached = self.answers_probes(member.name());
         // A lost host misses every port, which says nothing about what its clients had.
-        let lacking = self.lacking_parts(member, if is_reached { missing_ports } else { PortSet::EMPTY });
+        let lacking_parts =
+            self.lacking_parts(member, if is_reached { missing_ports } else { PortSet::EMPTY });
         let parts = || member.declared().into_iter().flat_map(DeclaredService::iter);
         let has_address = parts().any(|entry| entry.part.is_address() && entry.state.works());
         // A member that binds only the VIP cannot be probed.
@@ -167,8 +169,8 @@ impl MemberStates<'_> {
             parts().filter(|entry| entry.is_down_as_empty() && member.grade() == ServiceGrade::Partial);
         MemberDrawbacks {
             empty_backends: emptied.map(|entry| entry.part.clone()).collect(),
-            accepts_nobody: is_closed || (!has_address && lacking.keys().any(ServicePart::is_address)),
-            lacking_parts: lacking,
+            accepts_nobody: is_closed || (!has_address && lacking_parts.keys().any(ServicePart::is_address)),
+            lacking_parts,
             missing_ports,
             are_all_proxies_down: report.is_some_and(|report| report.are_all_proxies_down),
             on_backups: report
@@ -210,8 +212,7 @@ impl MemberStates<'_> {
 
     /// Puts a drawback of `target` into words.
     pub fn describe(&self, drawback: TargetDrawback, target: &MemberState<'_>) -> String {
-        let MemberDrawbacks { lacking_parts: lacking, missing_ports, on_backups, .. } =
-            self.drawbacks(target);
+        let MemberDrawbacks { lacking_parts, missing_ports, on_backups, .. } = self.drawbacks(target);
         let listed =
             |part: &ServicePart| target.declared()?.get(part).filter(|entry| entry.state.is_lacking());
         let lacks = |entry| format!("it lacks {entry}");
@@ -232,7 +233,7 @@ impl MemberStates<'_> {
             | TargetDrawback::LacksSameParts(_)
             | TargetDrawback::LosesParts(_)
             | TargetDrawback::LosesAll => {
-                let worst = lacking.keys().filter_map(listed).min_by_key(|entry| !entry.is_expected);
+                let worst = lacking_parts.keys().filter_map(listed).min_by_key(|entry| !entry.is_expected);
                 worst.map(lacks).or(missing_ports.iter().next().map(closed)).unwrap_or_default()
             }
         }
@@ -257,17 +258,23 @@ impl MemberStates<'_> {
         else {
             return PortSet::default();
         };
+        self.reached_ports().into_iter().filter(|port| self.is_port_missing(member, report, *port)).collect()
+    }
+
+    fn is_port_missing(&self, member: &MemberState<'_>, report: &PeerReport, port: u16) -> bool {
         let views = || self.contacts_with(member.name()).map(|contact| contact.ports);
+        if views().any(|ports| ports.open.contains(port)) {
+            return false;
+        }
+        if views().any(|ports| ports.misses(port))
+            || report.declared.state(&ServicePart::Port(port)).is_lacking()
+        {
+            return true;
+        }
         let offered = || report.service_ports.iter().map(|address| address.port());
         // An empty list says nothing about a port, and a full one may have left it out.
-        let is_complete = || (1..PORTS_MAX).contains(&offered().collect::<PortSet>().iter().count());
-        let is_missing = |port: &u16| {
-            !views().any(|ports| ports.open.contains(*port))
-                && (views().any(|ports| ports.misses(*port))
-                    || report.declared.state(&ServicePart::Port(*port)).is_lacking()
-                    || (offered().all(|own| own != *port) && is_complete()))
-        };
-        self.reached_ports().into_iter().filter(is_missing).collect()
+        offered().all(|own| own != port)
+            && (1..PORTS_MAX).contains(&offered().collect::<PortSet>().iter().count())
     }
 
     /// The ports that some member reaches on some host.

@@ -21,7 +21,7 @@ struct ServiceLoss {
     /// The member that lacks them.
     assignee: Name,
     parts: Vec<ServicePart>,
-    /// Since when `former` has been able to give the clients one of the parts back.
+    /// Since when `former_assignee` has been able to give the clients one of the parts back.
     ready_since: Option<Time>,
 }
 
@@ -41,46 +41,60 @@ impl ServiceLosses {
         newer: &Ledger,
         resources: Vec<RouteResource>,
     ) -> Self {
-        let loss_of = |resource: &RouteResource| {
-            let (from, to) = facts.ledger.assignee_of(resource).zip(newer.assignee_of(resource))?;
-            let earlier = self.0.get(resource);
-            if from == to || earlier.is_some_and(|loss| loss.former_assignee == *to) {
-                return earlier.cloned();
-            }
-            let is_assigned = newer.assignment.assignees.contains_key(resource);
-            let is_unasked = if is_assigned {
-                facts.must_give_up_clients(standings, from)
-            } else {
-                newer.last_move().is_some_and(is_involuntary)
-            };
-            if !is_unasked || newer.drained.contains(from) {
-                return None;
-            }
-            let lasting = earlier
-                .and_then(|loss| facts.remaining_loss(ServiceLoss { assignee: to.clone(), ..loss.clone() }));
-            lasting.or_else(|| facts.cost_of_move(from, to))
-        };
         Self(
             resources
                 .into_iter()
-                .filter_map(|resource| loss_of(&resource).map(|loss| (resource, loss)))
+                .filter_map(|resource| {
+                    self.loss_after_move(facts, standings, newer, &resource).map(|loss| (resource, loss))
+                })
                 .collect(),
         )
     }
 
+    fn loss_after_move(
+        &self,
+        facts: &PlacementFacts<'_>,
+        standings: &MemberStandings,
+        newer: &Ledger,
+        resource: &RouteResource,
+    ) -> Option<ServiceLoss> {
+        let (from, to) = facts.ledger.assignee_of(resource).zip(newer.assignee_of(resource))?;
+        let earlier = self.0.get(resource);
+        if from == to || earlier.is_some_and(|loss| loss.former_assignee == *to) {
+            return earlier.cloned();
+        }
+        let is_assigned = newer.assignment.assignees.contains_key(resource);
+        let is_unasked = if is_assigned {
+            facts.must_give_up_clients(standings, from)
+        } else {
+            newer.last_move().is_some_and(is_involuntary)
+        };
+        if !is_unasked || newer.drained.contains(from) {
+            return None;
+        }
+        let lasting = earlier
+            .and_then(|loss| facts.remaining_loss(ServiceLoss { assignee: to.clone(), ..loss.clone() }));
+        lasting.or_else(|| facts.cost_of_move(from, to))
+    }
+
     /// Drops the losses that have ended, and follows the former members.
     pub(crate) fn next(&self, facts: &PlacementFacts<'_>) -> Self {
-        // The assignment would cancel a return that has lost its motive before EC2 has accepted it.
-        let has_returned = |resource: &RouteResource, loss: &ServiceLoss| {
-            facts.ledger.assignee_of(resource) == Some(&loss.former_assignee)
-                && !facts.ledger.assignment.unconfirmed.contains_key(resource)
-        };
-        let open = self.0.iter().filter(|(resource, loss)| !has_returned(resource, loss));
+        let open = self.0.iter().filter(|(resource, loss)| !has_returned(facts.ledger, resource, loss));
         Self(
             open.filter_map(|(resource, loss)| Some((resource.clone(), facts.remaining_loss(loss.clone())?)))
                 .collect(),
         )
     }
+}
+
+fn has_returned(ledger: &Ledger, resource: &RouteResource, loss: &ServiceLoss) -> bool {
+    // The assignment would cancel a return that has lost its motive before EC2 has accepted it.
+    ledger.assignee_of(resource) == Some(&loss.former_assignee)
+        && !ledger.assignment.unconfirmed.contains_key(resource)
+}
+
+fn is_fit_for_clients(member: &MemberState<'_>) -> bool {
+    member.is_reporting() && !member.is_stopping() && member.grade() == ServiceGrade::Healthy
 }
 
 fn is_involuntary(moved: &MoveRecord) -> bool {
@@ -158,11 +172,8 @@ impl PlacementFacts<'_> {
         let (_, here) =
             self.declared_parts_of(&loss.former_assignee).zip(self.declared_parts_of(&loss.assignee))?;
         loss.parts.retain(|part| here.get(part).is_some_and(|entry| !entry.state.works()));
-        let is_fit = |member: &MemberState<'_>| {
-            member.is_reporting() && !member.is_stopping() && member.grade() == ServiceGrade::Healthy
-        };
         let would_regain = |part: &ServicePart| self.would_regain(&loss, part);
-        let is_ready = self.members.get(&loss.former_assignee).is_some_and(is_fit)
+        let is_ready = self.members.get(&loss.former_assignee).is_some_and(is_fit_for_clients)
             && loss.parts.iter().any(would_regain);
         loss.ready_since = is_ready.then(|| loss.ready_since.unwrap_or(self.now));
         (!loss.parts.is_empty()).then_some(loss)

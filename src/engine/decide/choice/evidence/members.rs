@@ -47,7 +47,7 @@ pub struct MemberState<'a> {
     /// True if the member is acknowledging this leader's appends. Also true during the grace period after an election,
     /// and whenever the local member is not the leader.
     pub is_acknowledging: bool,
-    /// True if the member has really acknowledged an append recently. Unlike `acknowledges`, this requires an actual
+    /// True if the member has really acknowledged an append recently. Unlike `is_acknowledging`, this requires an actual
     /// response even just after an election.
     pub has_acknowledged_recently: bool,
     /// True if the member's host forwards new connections to another member.
@@ -131,10 +131,9 @@ impl<'a> MemberState<'a> {
     /// Returns how well the member currently serves the clients of `vip`. Pass `None` for an Elastic IP, which needs no
     /// VIP on the interface. A member that does not report may be dead, so we assume that it serves nobody.
     pub fn grade_for(&self, vip: Option<Vip>) -> ServiceGrade {
-        let has_address = |report: &&PeerReport| {
-            vip.is_none_or(|vip| report.has_addresses && !report.refused_vips.contains(&vip))
-        };
-        self.current_report().filter(has_address).map_or(ServiceGrade::Down, ServiceGrade::of)
+        let Some(report) = self.current_report() else { return ServiceGrade::Down };
+        let has_address = vip.is_none_or(|vip| report.has_addresses && !report.refused_vips.contains(&vip));
+        if has_address { ServiceGrade::of(report) } else { ServiceGrade::Down }
     }
 
     /// The member's health, with the reason in words. [`Self::grade`] grades it.

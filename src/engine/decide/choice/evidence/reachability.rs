@@ -113,9 +113,9 @@ impl LocalPortReachability {
         {
             return Self { has_open_port, ..Self::default() };
         }
-        let ports = view.own_ports.iter().map(|address| address.port());
-        let judge = |port: u16| {
-            let mut suspicion = self.next_suspicion(facts, port)?;
+        let mut suspected = BTreeMap::new();
+        for port in view.own_ports.iter().map(|address| address.port()) {
+            let Some(mut suspicion) = self.next_suspicion(facts, port) else { continue };
             if facts.now.since(suspicion.since) >= UNREACHABLE_LIMIT {
                 suspicion.finding = match view.handshakes {
                     _ if !suspicion.has_answered => Some(PortFinding::Unanswered),
@@ -126,9 +126,9 @@ impl LocalPortReachability {
                     None => suspicion.finding,
                 };
             }
-            Some((port, suspicion))
-        };
-        Self { suspected: ports.filter_map(judge).collect(), has_open_port }
+            suspected.insert(port, suspicion);
+        }
+        Self { suspected, has_open_port }
     }
 
     fn next_suspicion(&self, facts: &PlacementFacts<'_>, port: u16) -> Option<PortSuspicion> {

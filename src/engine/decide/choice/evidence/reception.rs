@@ -105,17 +105,15 @@ impl MemberStates<'_> {
     /// Returns a drained member that can change the routes, if neither the local member nor any undrained one can. A
     /// drained member never gets a claim, so an operator has to undrain it first.
     pub fn drained_ec2_caller(&self) -> Option<&Name> {
-        let can_call = |member: &&MemberState<'_>| {
-            let is_eligible = member.last_report().is_some_and(|report| report.ineligible.is_none());
-            member.is_voter
-                && member.is_present()
-                && is_eligible
-                && member.access == RouteTableAccess::AllTables
-        };
-        let callers = || self.iter().filter(can_call);
+        let callers = || self.iter().filter(|member| can_change_routes(member));
         if callers().any(|member| member.is_me || !member.is_drained) {
             return None;
         }
         callers().next().map(MemberState::name)
     }
+}
+
+fn can_change_routes(member: &MemberState<'_>) -> bool {
+    let is_eligible = member.last_report().is_some_and(|report| report.ineligible.is_none());
+    member.is_voter && member.is_present() && is_eligible && member.access == RouteTableAccess::AllTables
 }

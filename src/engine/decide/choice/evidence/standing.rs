@@ -193,11 +193,13 @@ impl MemberStandings {
         let watched = lease.map_or(Duration::ZERO, |(since, _)| now.since(since));
         let poor_links = self.poor_links.next(facts, watched);
         let voters = facts.members.iter().filter(|member| member.is_voter && !member.membership.witness);
-        let next = |member: &MemberState<'_>| {
-            let record = self.get(member.name()).cloned().unwrap_or(StandingRecord::NEW);
-            (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
-        };
-        Self { records: voters.map(next).collect(), lease, poor_links }
+        let records = voters
+            .map(|member| {
+                let record = self.get(member.name()).cloned().unwrap_or(StandingRecord::NEW);
+                (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
+            })
+            .collect();
+        Self { records, lease, poor_links }
     }
 
     /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
@@ -293,7 +295,8 @@ impl PlacementFacts<'_> {
         record.grade =
             if standing == MemberStanding::NotServing { ServiceGrade::Down } else { member.grade() };
         if standing != record.standing || is_back {
-            (record.standing, record.since) = (standing, self.now);
+            record.standing = standing;
+            record.since = self.now;
         }
         record
     }
@@ -330,10 +333,10 @@ impl PlacementFacts<'_> {
     fn should_keep_clients_without_vipd(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
         let absence = record.lost_since.map_or_default(|since| self.now.since(since));
         let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT && self.do_vips_outlast_vipd();
-        let could_take_over = |other: &MemberState<'_>| {
-            self.could_serve(other) && !(may_restart && self.members.why_worse(other, silent).is_some())
-        };
-        self.still_listens(silent, absence) && !self.substitutes_for(silent).any(could_take_over)
+        self.still_listens(silent, absence)
+            && !self.substitutes_for(silent).any(|other| {
+                self.could_serve(other) && !(may_restart && self.members.why_worse(other, silent).is_some())
+            })
     }
 
     /// Returns false with `vip.lifetime_s`. A host without vipd then soon loses the VIPs, which the probes cannot see.
@@ -383,17 +386,20 @@ impl PlacementFacts<'_> {
         let Some(report) = member.last_report() else { return };
         let may_be_external = report.health.is_unhealthy() && !report.failure_spread.is_zero();
         record.external_failure = may_be_external.then(|| {
-            let passes = |other: &MemberState<'_>| {
-                let may_serve =
-                    other.current_report().is_some() && !other.is_drained && !other.membership.witness;
-                may_serve && other.name() != member.name() && other.grade().is_up()
-            };
-            let another_passes = self.members.iter().any(passes);
+            let another_passes = self.does_another_pass_checks(member);
             let is_unchanged = |(passed, _): &(bool, Time)| *passed == another_passes;
             record.external_failure.filter(is_unchanged).unwrap_or((another_passes, self.now))
         });
         record.may_share_failure =
             record.external_failure.is_some_and(|(_, since)| self.now.since(since) < report.failure_spread);
+    }
+
+    fn does_another_pass_checks(&self, member: &MemberState<'_>) -> bool {
+        self.members.iter().any(|other| {
+            let may_serve =
+                other.current_report().is_some() && !other.is_drained && !other.membership.witness;
+            may_serve && other.name() != member.name() && other.grade().is_up()
+        })
     }
 
     fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> MemberStanding {
@@ -412,7 +418,7 @@ impl PlacementFacts<'_> {
 
     /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
     /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
-    /// `timeout` has elapsed, or when the report of an assignee is about to expire.
+    /// `acknowledgement_timeout` has elapsed, or when the report of an assignee is about to expire.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let is_replaced = member.acknowledged_at.is_none() && self.has_failed_as_owner(member.name());
         let Some(report) = member.current_report() else { return !member.is_me };
@@ -422,7 +428,7 @@ impl PlacementFacts<'_> {
         !member.is_me && self.raft.role == RaftRole::Leader && is_suspect
     }
 
-    /// Returns true if `member` has not acknowledged an append for half of `timeout`.
+    /// Returns true if `member` has not acknowledged an append for half of `acknowledgement_timeout`.
     pub(super) fn is_late(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let silence = member.acknowledged_at.map_or(watched, |sent| self.now.since(sent).min(watched));
         silence >= self.acknowledgement_timeout(member) / 2

@@ -66,19 +66,22 @@ impl StrikeRecord {
         self.count = self.strikes(now, min_hold);
         let is_new = self.gained_at.take().is_some() || self.count == 0;
         if is_new && let Some(failure) = failure {
-            (self.count, self.last_cause) = (self.count.saturating_add(1), failure);
+            self.count = self.count.saturating_add(1);
+            self.last_cause = failure;
         }
         self.lost_at = Some(now);
     }
 
     fn on_missed_handover(&mut self, now: Time, min_hold: Duration) {
         self.count = self.strikes(now, min_hold).saturating_add(1);
-        (self.last_cause, self.lost_at) = (StrikeCause::MissedHandover, Some(now));
+        self.last_cause = StrikeCause::MissedHandover;
+        self.lost_at = Some(now);
     }
 
     /// A member that goes on failing gets no clients, and so no new strike. Its strikes must not lapse meanwhile.
     fn on_failing(&mut self, now: Time, min_hold: Duration) {
-        (self.count, self.failed_at) = (self.strikes(now, min_hold), Some(now));
+        self.count = self.strikes(now, min_hold);
+        self.failed_at = Some(now);
     }
 
     fn on_clients_gained(&mut self, now: Time, min_hold: Duration) {
@@ -241,12 +244,7 @@ impl PlacementFacts<'_> {
     /// How long the local member keeps its clients although a port is closed. It waits only if the clients may be the
     /// cause: that was its last failure too, and another member has failed lately as well.
     pub(super) fn closed_port_wait(&self) -> Duration {
-        // A member that has been down for long says nothing about the clients.
-        let has_lost_clients = |other: &MemberState<'_>| {
-            let record = StrikeRecord { failed_at: None, ..self.strike_record(other.name()) };
-            record.strikes(self.now, self.settings.reloadable.min_hold) > 0
-        };
-        let is_shared = self.members.others.iter().any(has_lost_clients);
+        let is_shared = self.members.others.iter().any(|other| self.has_lost_clients_lately(other));
         match self.strike_record(self.me()) {
             StrikeRecord {
                 count: count @ 1..,
@@ -256,6 +254,12 @@ impl PlacementFacts<'_> {
             } if is_shared => return_wait(self.settings.reloadable.min_hold, count.saturating_add(1)),
             _ => Duration::ZERO,
         }
+    }
+
+    fn has_lost_clients_lately(&self, other: &MemberState<'_>) -> bool {
+        // A member that has been down for long says nothing about the clients.
+        let record = StrikeRecord { failed_at: None, ..self.strike_record(other.name()) };
+        record.strikes(self.now, self.settings.reloadable.min_hold) > 0
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct ResourceState {
     pub refused_targets: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred_targets: BTreeSet<Name>,
-    /// True if `refused` has the assigned assignee because vipd cannot attempt the association.
+    /// True if `refused_targets` has the assigned assignee because vipd cannot attempt the association.
     pub is_undeliverable: bool,
     /// Describes the change if the resource is new to the assignment, or has another zone.
     pub change: Option<String>,
@@ -71,8 +71,8 @@ pub(super) type ExplainedObstacle = Option<(MoveObstacle, &'static str)>;
 
 const REFUSED_BY_EC2: ExplainedObstacle = Some((MoveObstacle::RefusedByEc2, "EC2 refuses it as the target"));
 
-fn obstacle_of(hindrance: ExplainedObstacle) -> MoveObstacle {
-    hindrance.map_or(MoveObstacle::None, |(obstacle, _)| obstacle)
+fn obstacle_of(explained_obstacle: ExplainedObstacle) -> MoveObstacle {
+    explained_obstacle.map_or(MoveObstacle::None, |(obstacle, _)| obstacle)
 }
 
 impl PlacementFacts<'_> {
@@ -119,30 +119,15 @@ impl PlacementFacts<'_> {
             .iter()
             .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
             .collect();
-        // If a table is moving back to a member in its own zone, keep that assignment until EC2 accepts the move. The
-        // former assignee serves the table's clients meanwhile.
-        let is_returning = |table: &RouteResource, state: &ResourceState| {
-            let is_local =
-                |name: &Name| zones.get(table).is_some_and(|pool| pool.local_members.contains(name));
-            let at = state.former_assignee.as_ref().filter(|at| serves(members, at) && !is_local(at));
-            at.is_some()
-                && state
-                    .assignee
-                    .as_ref()
-                    .is_some_and(|assignee| is_local(assignee) && serves(members, assignee))
-        };
         let locals =
             |table: &RouteResource| zones.get(table).map_or_default(|pool| pool.local_members.as_slice());
-        let would_lose_clients = |table: &RouteResource, state: &ResourceState, name: &Name| {
-            let current = state.former_assignee.as_ref().or(state.assignee.as_ref());
-            current.is_some_and(|current| current != name && listening.contains(current))
-                && self.is_out_of_reach(name, locals(table))
-        };
-        let hindrance = &|table: &RouteResource, name: &Name| match resources.states.get(table) {
-            Some(state) if would_lose_clients(table, state, name) => {
+        let explained_obstacle = &|table: &RouteResource, name: &Name| match resources.states.get(table) {
+            Some(state) if self.would_lose_clients(state, name, locals(table), listening) => {
                 Some((MoveObstacle::Barred, "it is cut off from their zone"))
             }
-            Some(state) if state.refused_targets.contains(name) && !is_returning(table, state) => {
+            Some(state)
+                if state.refused_targets.contains(name) && !is_returning(members, locals(table), state) =>
+            {
                 REFUSED_BY_EC2
             }
             _ if self.is_cut_off_from(name, locals(table)) => {
@@ -150,9 +135,9 @@ impl PlacementFacts<'_> {
             }
             _ => None,
         };
-        let obstacle = &|table: &RouteResource, name: &Name| obstacle_of(hindrance(table, name));
+        let obstacle = &|table: &RouteResource, name: &Name| obstacle_of(explained_obstacle(table, name));
         let before = resources.states.iter().filter_map(|(table, state)| {
-            let start = if is_returning(table, state) {
+            let start = if is_returning(members, locals(table), state) {
                 state.assignee.as_ref()
             } else {
                 effective_assignee(members, state)
@@ -163,8 +148,21 @@ impl PlacementFacts<'_> {
         let regain_wait = &|table: &RouteResource, name: &Name| self.regain_wait(table, name);
         let candidates = AssignmentCandidates { members, obstacle, regain_wait, owner: self.me(), before };
         let assigned = assign(&resources.zones, &candidates);
-        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle: hindrance }
+        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle }
             .explain(&resources.zones, assigned)
+    }
+
+    /// Returns true if the table would leave a listening HAProxy for `name`, which its zone cannot reach.
+    fn would_lose_clients(
+        &self,
+        state: &ResourceState,
+        name: &Name,
+        locals: &[Name],
+        listening: &[Name],
+    ) -> bool {
+        let current = state.former_assignee.as_ref().or(state.assignee.as_ref());
+        current.is_some_and(|current| current != name && listening.contains(current))
+            && self.is_out_of_reach(name, locals)
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -207,7 +205,7 @@ impl PlacementFacts<'_> {
             resources.states.iter().filter(|(resource, _)| matches!(resource, RouteResource::ElasticIp(_)))
         };
         let is_single = routing == RoutingMode::Single;
-        let hindrance = &|address: &RouteResource, name: &Name| match resources.states.get(address) {
+        let explained_obstacle = &|address: &RouteResource, name: &Name| match resources.states.get(address) {
             Some(state) if state.refused_targets.contains(name) && state.assignee.as_ref() == Some(name) => {
                 REFUSED_BY_EC2
             }
@@ -223,14 +221,16 @@ impl PlacementFacts<'_> {
             }
             _ => None,
         };
-        let obstacle = &|address: &RouteResource, name: &Name| obstacle_of(hindrance(address, name));
+        let obstacle = &|address: &RouteResource, name: &Name| obstacle_of(explained_obstacle(address, name));
         let is_ordered = resources.move_order.is_some();
-        let settled = |member: &PossibleAssignee| PossibleAssignee {
-            hold_left: Duration::ZERO,
-            return_wait: Some(Duration::ZERO),
-            ..member.clone()
-        };
-        let all_settled: Vec<PossibleAssignee> = members.iter().map(settled).collect();
+        let all_settled: Vec<PossibleAssignee> = members
+            .iter()
+            .map(|member| PossibleAssignee {
+                hold_left: Duration::ZERO,
+                return_wait: Some(Duration::ZERO),
+                ..member.clone()
+            })
+            .collect();
         let members = if is_ordered { &all_settled } else { members };
         let pool = ResourcePool {
             resources: states().map(|(address, _)| address.clone()).collect(),
@@ -266,18 +266,19 @@ impl PlacementFacts<'_> {
                     .assignees
                     .get(address)
                     .and_then(|name| members.iter().find(|member| member.name == *name));
-                let is_lost = |member: &PossibleAssignee| {
-                    member.keep_reason.is_none()
-                        && self.is_silent(&member.name)
-                        && member.standing == MemberStanding::NotServing
-                };
-                if assignee.is_none_or(is_lost) {
+                if assignee.is_none_or(|member| self.is_assignee_lost(member)) {
                     assigned.assignees.insert(address.clone(), self.me().clone());
                 }
             }
         }
-        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle: hindrance }
+        AssignmentExplainer { facts: self, standings, resources, before, explained_obstacle }
             .explain(&pools, assigned)
+    }
+
+    fn is_assignee_lost(&self, member: &PossibleAssignee) -> bool {
+        member.keep_reason.is_none()
+            && self.is_silent(&member.name)
+            && member.standing == MemberStanding::NotServing
     }
 
     fn is_silent(&self, name: &Name) -> bool {
@@ -289,9 +290,26 @@ impl PlacementFacts<'_> {
 /// assignee. If the former assignee recovers before EC2 accepts the move, returns the former assignee instead. This cancels
 /// the move. A host that has just stalled has not recovered yet.
 fn effective_assignee<'a>(members: &[PossibleAssignee], state: &'a ResourceState) -> Option<&'a Name> {
-    let has_stalled = |name: &Name| members.iter().any(|member| member.name == *name && member.has_stalled);
-    let has_recovered = |at: &&Name| serves(members, at) && !has_stalled(at);
-    state.former_assignee.as_ref().filter(has_recovered).or(state.assignee.as_ref())
+    let recovered = state
+        .former_assignee
+        .as_ref()
+        .filter(|former| serves(members, former) && !has_stalled(members, former));
+    recovered.or(state.assignee.as_ref())
+}
+
+/// Returns true if a table is moving back to a member in its own zone (`locals`). That assignment is kept until EC2 accepts
+/// the move. The former assignee serves the table's clients meanwhile.
+fn is_returning(members: &[PossibleAssignee], locals: &[Name], state: &ResourceState) -> bool {
+    let Some(former) = &state.former_assignee else { return false };
+    let Some(assignee) = &state.assignee else { return false };
+    serves(members, former)
+        && !locals.contains(former)
+        && locals.contains(assignee)
+        && serves(members, assignee)
+}
+
+fn has_stalled(members: &[PossibleAssignee], name: &Name) -> bool {
+    members.iter().any(|member| member.name == *name && member.has_stalled)
 }
 
 fn serves(members: &[PossibleAssignee], name: &Name) -> bool {

@@ -137,25 +137,10 @@ impl<'a> AssignmentCandidates<'a> {
         homes: &ReturnDecisions<'a>,
     ) -> Option<MoveDecision<'a>> {
         let &MoveDecision::Move { to, motive, .. } = homes.get(home)? else { return None };
-        let why_not = |member: &'a PossibleAssignee| {
-            let offer = self.with_obstacle(resource, member.offer_to(self.assignee_of(resource)));
-            let demerit = match homes.get(&member.name) {
-                Some(MoveDecision::Move { .. }) => PassOverReason::TieBreak(EQUAL_LOAD),
-                Some(MoveDecision::Wait { .. }) => PassOverReason::NotHealthyLongEnough,
-                Some(MoveDecision::Stay(stay)) => {
-                    stay.objections().first().map_or(PassOverReason::NotHealthyLongEnough, |(_, part)| {
-                        PassOverReason::Objection(*part)
-                    })
-                }
-                None if !pool.local_members.contains(&member.name) => PassOverReason::BelongElsewhere,
-                None if offer.obstacle == MoveObstacle::Barred => {
-                    PassOverReason::Objection(OfferObjection::Obstacle)
-                }
-                None => PassOverReason::Objection(OfferObjection::Grade),
-            };
-            (offer, demerit)
-        };
-        let passed_over = self.others(resource).filter(|member| member.name != *home).map(why_not).collect();
+        let others = self.others(resource).filter(|member| member.name != *home);
+        let offers =
+            others.map(|member| self.with_obstacle(resource, member.offer_to(self.assignee_of(resource))));
+        let passed_over = offers.map(|offer| (offer, why_not_returned_to(&offer, pool, homes))).collect();
         Some(MoveDecision::Move { to, motive, passed_over })
     }
 
@@ -189,6 +174,24 @@ impl<'a> AssignmentCandidates<'a> {
     }
 }
 
+fn why_not_returned_to(
+    offer: &TargetOffer<'_>,
+    pool: &ResourcePool,
+    homes: &ReturnDecisions<'_>,
+) -> PassOverReason {
+    match homes.get(offer.name) {
+        Some(MoveDecision::Move { .. }) => PassOverReason::TieBreak(EQUAL_LOAD),
+        Some(MoveDecision::Wait { .. }) => PassOverReason::NotHealthyLongEnough,
+        Some(MoveDecision::Stay(stay)) => stay
+            .objections()
+            .first()
+            .map_or(PassOverReason::NotHealthyLongEnough, |(_, part)| PassOverReason::Objection(*part)),
+        None if !pool.local_members.contains(offer.name) => PassOverReason::BelongElsewhere,
+        None if offer.obstacle == MoveObstacle::Barred => PassOverReason::Objection(OfferObjection::Obstacle),
+        None => PassOverReason::Objection(OfferObjection::Grade),
+    }
+}
+
 fn count_loads<'a>(assignees: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
     let mut loads = BTreeMap::new();
     assignees.for_each(|assignee| *loads.entry(assignee.clone()).or_default() += 1);
@@ -198,8 +201,8 @@ fn count_loads<'a>(assignees: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, 
 /// The decision about a resource's return, for each local member to which resources return at present.
 type ReturnDecisions<'a> = BTreeMap<&'a Name, MoveDecision<'a>>;
 
-/// The working state for assigning one pool. `assignees` and `homes` are indexed like `pool.resources`. `loads` counts each
-/// member's resources in this pool.
+/// The working state for assigning one pool. `assignees` and `return_decisions` are indexed like `pool.resources`. `loads`
+/// counts each member's resources in this pool.
 struct PoolBalancer<'a> {
     pool: &'a ResourcePool,
     assignees: Vec<Option<Name>>,
@@ -211,19 +214,18 @@ impl<'a> PoolBalancer<'a> {
     /// `kept` has the resources that stay with their assignees. Only those can return to another member.
     fn new(pool: &'a ResourcePool, candidates: &AssignmentCandidates<'a>, kept: &ResourceAssignees) -> Self {
         let assignees: Vec<_> = pool.resources.iter().map(|resource| kept.get(resource).cloned()).collect();
-        let homes = |resource| {
-            if kept.contains_key(resource) {
-                candidates.return_decisions(resource, pool)
-            } else {
-                ReturnDecisions::new()
-            }
-        };
-        Self {
-            pool,
-            return_decisions: pool.resources.iter().map(homes).collect(),
-            loads: count_loads(assignees.iter().flatten()),
-            assignees,
-        }
+        let return_decisions = pool
+            .resources
+            .iter()
+            .map(|resource| {
+                if kept.contains_key(resource) {
+                    candidates.return_decisions(resource, pool)
+                } else {
+                    ReturnDecisions::new()
+                }
+            })
+            .collect();
+        Self { pool, return_decisions, loads: count_loads(assignees.iter().flatten()), assignees }
     }
 
     /// Assigns each resource without an assignee, if a local member is among the best.

@@ -48,31 +48,67 @@ fn decide<'a, T: TieBreaker>(
     offers: &[TargetOffer<'a>],
     tie: impl Fn(&Name) -> T,
 ) -> MoveDecision<'a> {
-    if let (Some(keep), MoveMotive::Failure | MoveMotive::Departure) = (source.keep_reason, motive) {
-        return MoveDecision::Stay(StayReason::Kept { motive, keep_reason: keep });
+    if let (Some(keep_reason), MoveMotive::Failure | MoveMotive::Departure) = (source.keep_reason, motive) {
+        return MoveDecision::Stay(StayReason::Kept { motive, keep_reason });
     }
-    let limits = source.limits(motive);
-    let considered = || offers.iter().filter(|offer| offer.is_candidate_for(motive));
-    let acceptable = || considered().filter(|offer| limits.objection_to(offer).is_none());
-    let is_lasting = |offer: &TargetOffer<'_>| !acceptable().any(|other| offer.would_pass_clients_to(other));
-    let lasting = acceptable().filter(|offer| is_lasting(offer));
+    let comparison = OfferComparison { source, motive, limits: source.limits(motive), offers };
+    let lasting = comparison.acceptable().filter(|offer| comparison.is_lasting(offer));
     let best = lasting.min_by_key(|offer| (source.rank(offer, motive), tie(offer.name)));
     let Some(&to) = best else {
-        let objections = considered().filter_map(|offer| Some((*offer, limits.objection_to(offer)?)));
+        let objections = comparison
+            .candidates()
+            .filter_map(|offer| Some((*offer, comparison.limits.objection_to(offer)?)));
         return MoveDecision::Stay(StayReason::NoTarget { motive, objections: objections.collect() });
     };
-    let demerit = |offer: &TargetOffer<'_>| match limits.objection_to(offer) {
-        _ if !offer.is_candidate_for(motive) => PassOverReason::BelongElsewhere,
-        Some(objection) => PassOverReason::Objection(objection),
-        None if !is_lasting(offer) => PassOverReason::Objection(OfferObjection::HostNotice),
-        None => (source.rank(offer, motive).why_behind(&source.rank(&to, motive)))
-            .unwrap_or_else(|| PassOverReason::TieBreak(tie(offer.name).behind(&tie(to.name)))),
-    };
     let others = offers.iter().filter(|offer| offer.name != to.name);
-    let passed_over = others.map(|offer| (*offer, demerit(offer))).collect();
+    let passed_over = others.map(|offer| (*offer, comparison.why_passed_over(offer, &to, &tie))).collect();
     match source.wait_before_move(&to, motive) {
         Duration::ZERO => MoveDecision::Move { to, motive, passed_over },
-        left => MoveDecision::Wait { to, motive, remaining: left, passed_over },
+        remaining => MoveDecision::Wait { to, motive, remaining, passed_over },
+    }
+}
+
+/// The offers, judged by the limits of one motive.
+struct OfferComparison<'s, 'a> {
+    source: &'s MoveSource,
+    motive: MoveMotive,
+    limits: OfferLimits,
+    offers: &'s [TargetOffer<'a>],
+}
+
+impl<'a> OfferComparison<'_, 'a> {
+    fn candidates(&self) -> impl Iterator<Item = &TargetOffer<'a>> {
+        self.offers.iter().filter(move |offer| offer.is_candidate_for(self.motive))
+    }
+
+    fn acceptable(&self) -> impl Iterator<Item = &TargetOffer<'a>> {
+        self.candidates().filter(move |offer| self.limits.objection_to(offer).is_none())
+    }
+
+    /// Returns false if the clients would at once move on from `offer` to another acceptable member.
+    fn is_lasting(&self, offer: &TargetOffer<'a>) -> bool {
+        !self.acceptable().any(|other| offer.would_pass_clients_to(other))
+    }
+
+    fn why_passed_over<T: TieBreaker>(
+        &self,
+        offer: &TargetOffer<'a>,
+        best: &TargetOffer<'a>,
+        tie: impl Fn(&Name) -> T,
+    ) -> PassOverReason {
+        if !offer.is_candidate_for(self.motive) {
+            return PassOverReason::BelongElsewhere;
+        }
+        if let Some(objection) = self.limits.objection_to(offer) {
+            return PassOverReason::Objection(objection);
+        }
+        if !self.is_lasting(offer) {
+            return PassOverReason::Objection(OfferObjection::HostNotice);
+        }
+        let rank = self.source.rank(offer, self.motive);
+        let best_rank = self.source.rank(best, self.motive);
+        rank.why_behind(&best_rank)
+            .unwrap_or_else(|| PassOverReason::TieBreak(tie(offer.name).behind(&tie(best.name))))
     }
 }
 
@@ -88,10 +124,10 @@ pub(crate) struct MoveSource {
 }
 
 impl MoveSource {
-    /// A source that serves the clients like `service`, and about which nothing else is known.
-    pub(crate) const fn with_grade(service: ServiceGrade) -> Self {
+    /// A source that serves the clients like `grade`, and about which nothing else is known.
+    pub(crate) const fn with_grade(grade: ServiceGrade) -> Self {
         Self {
-            grade: service,
+            grade,
             departure: None,
             notice: HostNoticeUrgency::Stays,
             obstacle: MoveObstacle::None,
@@ -302,7 +338,7 @@ impl OfferRank {
             (self.notice != best.notice, PassOverReason::Objection(OfferObjection::HostNotice)),
             (self.has_just_failed != best.has_just_failed, PassOverReason::NotHealthyLongEnough),
         ];
-        differences.into_iter().find_map(|(differs, demerit)| differs.then_some(demerit))
+        differences.into_iter().find_map(|(differs, reason)| differs.then_some(reason))
     }
 }
 
@@ -353,13 +389,13 @@ pub(crate) enum KeepClientsReason {
     /// The member might not have failed, or all members might have.
     FailureInDoubt,
     /// Rule 4: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
-    /// `Facts::keeps_elastic_ips` in `possible_assignee.rs` limits the time.
+    /// `PlacementFacts::keeps_elastic_ips` in `possible_assignee.rs` limits the time.
     ElasticIpStillServed,
     /// The owner has got its turn only to move routes between other members, and has not finished.
     MovingRoutesForOthers,
 }
 
-/// The worst value that is acceptable in each part of an [`TargetOffer`].
+/// The worst value that is acceptable in each part of a [`TargetOffer`].
 #[derive(Clone, Copy)]
 struct OfferLimits {
     obstacle: MoveObstacle,
@@ -395,7 +431,7 @@ impl OfferLimits {
     }
 }
 
-/// The part of an [`TargetOffer`] that rules it out.
+/// The part of a [`TargetOffer`] that rules it out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OfferObjection {
     Obstacle,
@@ -467,7 +503,7 @@ impl<'a> MoveDecision<'a> {
     pub(super) fn precedence(&self) -> (Duration, bool) {
         match self {
             Self::Move { .. } => (Duration::ZERO, false),
-            Self::Wait { remaining: left, .. } => (*left, false),
+            Self::Wait { remaining, .. } => (*remaining, false),
             Self::Stay(stay) => {
                 (Duration::MAX, !matches!(stay, StayReason::NoTarget { motive: MoveMotive::Departure, .. }))
             }

@@ -114,19 +114,20 @@ impl PlacementFacts<'_> {
         let Claim { kind: MoveKind::Failover, previous: Some(owner), .. } = claim else {
             return Vec::new();
         };
-        let why_not = |member: &MemberState<'_>| {
-            let name = member.name();
-            let refusal = self.refusal_of(member, &SuccessorFilter::ServingOwner);
-            match refusal.map(|refusal| refusal.to_string()) {
-                Some(refusal) => refusal,
-                None if name == owner => format!("{name} has lost the leadership"),
-                None => match self.members.why_worse(member, &self.members.local) {
-                    Some(why) => RequestRefusal::WouldServeWorse(name.clone(), why).to_string(),
-                    None => format!("{name} has not won the election"),
-                },
-            }
-        };
-        self.pick_outright(self.me(), why_not).passed_over
+        self.pick_outright(self.me(), |member| self.why_not_elected(member, owner)).passed_over
+    }
+
+    fn why_not_elected(&self, member: &MemberState<'_>, owner: &Name) -> String {
+        let name = member.name();
+        let refusal = self.refusal_of(member, &SuccessorFilter::ServingOwner);
+        match refusal.map(|refusal| refusal.to_string()) {
+            Some(refusal) => refusal,
+            None if name == owner => format!("{name} has lost the leadership"),
+            None => match self.members.why_worse(member, &self.members.local) {
+                Some(why) => RequestRefusal::WouldServeWorse(name.clone(), why).to_string(),
+                None => format!("{name} has not won the election"),
+            },
+        }
     }
 
     /// Returns the member that should own the VIP because the local one must not, or else why there is none. An owner that
@@ -153,10 +154,11 @@ impl PlacementFacts<'_> {
         if election.has_awaited_owner && owner.served_at_last_report() && self.can_own_soon(owner.name()) {
             return Some((why, self.pick_previous_owner(owner.name())));
         }
-        let is_fitter = |member: &&MemberState<'_>| {
-            member.name() != owner.name() && self.why_unfit(member, owner).is_none()
-        };
-        let fitter = self.members.others.iter().filter(is_fitter);
+        let fitter = self
+            .members
+            .others
+            .iter()
+            .filter(|member| member.name() != owner.name() && self.why_unfit(member, owner).is_none());
         let offers: Vec<_> =
             fitter.map(|member| self.offer(member, &SuccessorFilter::ServingOwner)).collect();
         let left_out = |member: &MemberState<'_>| {
@@ -176,22 +178,33 @@ impl PlacementFacts<'_> {
         let owner = self.previous_owner()?;
         let local = &self.members.local;
         let ours = Some(self.members.drawback(local, owner)).filter(|ours| ours.lacks_expected_part())?;
-        let completeness = |member: &MemberState<'_>| {
-            if member.name() == owner.name() {
-                Err("has lost the leadership")
-            } else if member.access != RouteTableAccess::AllTables {
-                Err("cannot change every route")
-            } else if !self.local_grade().is_matched_by(member.grade()) {
-                Err("is less healthy")
-            } else if self.members.drawback(member, owner).lacks_expected_part() {
-                Err("lacks a declared part too")
-            } else {
-                Ok(())
-            }
-        };
         let why =
             format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
-        Some((why, self.pick_best_by(&SuccessorFilter::ServingOwner, completeness)?))
+        Some((
+            why,
+            self.pick_best_by(&SuccessorFilter::ServingOwner, |member| {
+                self.check_completeness(member, owner)
+            })?,
+        ))
+    }
+
+    /// Checks that `member` could give the clients every expected part. The error follows its name in the journal.
+    fn check_completeness(
+        &self,
+        member: &MemberState<'_>,
+        owner: &MemberState<'_>,
+    ) -> Result<(), &'static str> {
+        if member.name() == owner.name() {
+            Err("has lost the leadership")
+        } else if member.access != RouteTableAccess::AllTables {
+            Err("cannot change every route")
+        } else if !self.local_grade().is_matched_by(member.grade()) {
+            Err("is less healthy")
+        } else if self.members.drawback(member, owner).lacks_expected_part() {
+            Err("lacks a declared part too")
+        } else {
+            Ok(())
+        }
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.
@@ -214,9 +227,8 @@ impl PlacementFacts<'_> {
 
     /// Whether the owner has handed the VIP to this member.
     pub(super) fn is_handover_target(&self) -> bool {
-        let is_to_us =
-            |h: &HandoverRecord| h.to == *self.me() && h.term.0.checked_add(1) == Some(self.raft.term.0);
-        self.ledger.handover.as_ref().is_some_and(is_to_us)
+        let Some(handover) = &self.ledger.handover else { return false };
+        handover.to == *self.me() && handover.term.0.checked_add(1) == Some(self.raft.term.0)
     }
 
     /// Returns true if an operator has moved the VIP here, and this member may serve some clients. The operator may have forced
@@ -282,14 +294,15 @@ impl PlacementFacts<'_> {
     /// Returns the previous owner if it still serves clients and no other member, including this one, is fit to take
     /// over. The previous owner does not need access to EC2, because the routes already lead to it.
     fn owner_serving_alone(&self) -> Option<Name> {
-        let has_no_target = || {
-            let decision =
-                self.give_up_vip(DepartureKind::Planned, &self.offers(&SuccessorFilter::ServingOwner));
-            !decision.target().is_ok_and(|to| to.obstacle == MoveObstacle::None)
-        };
-        let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some()) && has_no_target();
+        let nobody_else =
+            (self.serves_nobody() || self.local.ineligible.is_some()) && self.has_no_successor();
         let owner = self.ledger.owner().filter(|owner| nobody_else && self.can_own_soon(owner))?;
         self.served_at_last_report(owner).then(|| owner.clone())
+    }
+
+    fn has_no_successor(&self) -> bool {
+        let decision = self.give_up_vip(DepartureKind::Planned, &self.offers(&SuccessorFilter::ServingOwner));
+        !decision.target().is_ok_and(|to| to.obstacle == MoveObstacle::None)
     }
 
     /// Returns true if the last report from `owner` shows that it was serving clients. `owner` must be another member.

@@ -6,7 +6,6 @@ use super::assignees::{AssignableResources, ExplainedObstacle, ResourceState};
 use super::assignment::{AssignmentResult, ResourceAssignees, ResourcePool};
 use super::choose::{MoveDecision, MoveMotive, MoveObstacle, OfferObjection, TargetOffer};
 use super::motives::MoveRationale;
-use super::passed_over::PassOverReason;
 use super::reasons::{MoveBlocker, StayingClients, why_resource_stays};
 use crate::decide::RequestRefusal;
 use crate::decide::choice::PlacementFacts;
@@ -67,10 +66,8 @@ impl AssignmentExplainer<'_> {
                 next.moves.insert(resource.clone(), self.rationale(resource, to, decision));
             }
             let Some(decision) = decision else { continue };
-            let is_barred = |name: &Name| {
-                matches!((self.explained_obstacle)(resource, name), Some((MoveObstacle::Barred, _)))
-            };
-            next.blockers.extend(facts.blocker_in(decision, is_barred).map(|hold| (resource.clone(), hold)));
+            let blocker = facts.blocker_in(decision, |name: &Name| self.is_barred(resource, name));
+            next.blockers.extend(blocker.map(|blocker| (resource.clone(), blocker)));
             let kept_on = to.filter(|to| self.before.get(resource) == Some(to));
             if let Some(staying) = kept_on.and_then(|on| self.staying_clients(resource, on, decision)) {
                 next.add_staying(staying);
@@ -78,6 +75,10 @@ impl AssignmentExplainer<'_> {
         }
         next.staying.sort_by(|one, other| (&one.member, &one.why).cmp(&(&other.member, &other.why)));
         NextAssignees { assignees, ..next }
+    }
+
+    fn is_barred(&self, resource: &RouteResource, name: &Name) -> bool {
+        matches!((self.explained_obstacle)(resource, name), Some((MoveObstacle::Barred, _)))
     }
 
     fn rationale(
@@ -100,10 +101,10 @@ impl AssignmentExplainer<'_> {
             Some(MoveDecision::Move { passed_over, .. }) => passed_over.as_slice(),
             Some(MoveDecision::Wait { .. } | MoveDecision::Stay(_)) | None => &[],
         };
-        let in_words = |(offer, demerit): &(TargetOffer<'_>, PassOverReason)| {
-            demerit.in_words(offer.name, |objection| self.objection_in_words(resource, offer, objection))
-        };
-        MoveRationale { reason, passed_over: passed_over.iter().map(in_words).collect() }
+        let sentences = passed_over.iter().map(|(offer, why)| {
+            why.in_words(offer.name, |objection| self.objection_in_words(resource, offer, objection))
+        });
+        MoveRationale { reason, passed_over: sentences.collect() }
     }
 
     fn staying_clients(

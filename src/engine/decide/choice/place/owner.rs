@@ -84,12 +84,12 @@ impl PlacementFacts<'_> {
 
     /// Returns the move for which the owner is waiting, if any.
     pub(crate) fn delayed_move(&self, state: &OwnerObservations<'_>) -> Option<DelayedMove> {
-        let MoveDecision::Wait { to, motive, remaining: left, .. } = self.decide_as_owner(state) else {
+        let MoveDecision::Wait { to, motive, remaining, .. } = self.decide_as_owner(state) else {
             return None;
         };
         Some(DelayedMove {
             to: to.name.clone(),
-            remaining: left,
+            remaining,
             reason: self.why_vip_leaves(motive, to.name).text,
         })
     }
@@ -160,8 +160,8 @@ impl PlacementFacts<'_> {
         if !may_be_home || !is_sound(member) {
             return false;
         }
-        let home = Some(ReturnTarget { priority: 0, wait: Duration::ZERO });
-        let offer = TargetOffer { return_target: home, ..self.offer(member, &SuccessorFilter::ServingOwner) };
+        let return_target = Some(ReturnTarget { priority: 0, wait: Duration::ZERO });
+        let offer = TargetOffer { return_target, ..self.offer(member, &SuccessorFilter::ServingOwner) };
         member.is_drained
             || self
                 .choose_owner(&MoveSource::with_grade(ServiceGrade::Healthy), &[offer])

@@ -89,15 +89,21 @@ impl PlacementFacts<'_> {
             }
             MoveDecision::Stay(stay) => return Err(stay),
         };
-        let why_not = |member: &MemberState<'_>| {
-            let Some((offer, demerit)) = passed_over.iter().find(|(offer, _)| offer.name == member.name())
-            else {
-                let refusal = self.refusal_of(member, filter);
-                return refusal.map_or_else(|| left_out(member), |refusal| refusal.to_string());
-            };
-            demerit.in_words(offer.name, |objection| self.explain_for_vip(offer, objection, filter))
+        Ok(self.pick_outright(to.name, |member| self.why_passed_over(member, passed_over, filter, &left_out)))
+    }
+
+    fn why_passed_over(
+        &self,
+        member: &MemberState<'_>,
+        passed_over: &[(TargetOffer<'_>, PassOverReason)],
+        filter: &SuccessorFilter,
+        left_out: impl Fn(&MemberState<'_>) -> String,
+    ) -> String {
+        let Some((offer, reason)) = passed_over.iter().find(|(offer, _)| offer.name == member.name()) else {
+            let refusal = self.refusal_of(member, filter);
+            return refusal.map_or_else(|| left_out(member), |refusal| refusal.to_string());
         };
-        Ok(self.pick_outright(to.name, why_not))
+        reason.in_words(offer.name, |objection| self.explain_for_vip(offer, objection, filter))
     }
 
     /// Like [`Self::pick`], for a decision in which every other member has made an offer.

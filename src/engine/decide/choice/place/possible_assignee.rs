@@ -52,10 +52,10 @@ impl PossibleAssignee {
 
     /// Describes `assignee` as the member that has the clients. Without an assignee, they get nothing.
     pub(crate) fn source(assignee: Option<&Self>) -> MoveSource {
-        let Some(&Self { grade: service, departure, notice, keep_reason: keep, .. }) = assignee else {
+        let Some(&Self { grade, departure, notice, keep_reason, .. }) = assignee else {
             return MoveSource::with_grade(ServiceGrade::Down);
         };
-        MoveSource { departure, notice, keep_reason: keep, obstacle: obstacle_of(service), grade: service }
+        MoveSource { departure, notice, keep_reason, obstacle: obstacle_of(grade), grade }
     }
 
     /// What the clients of `assignee` would get from this member.

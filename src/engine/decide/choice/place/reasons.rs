@@ -112,8 +112,8 @@ impl PlacementFacts<'_> {
         };
         match choose(&PossibleAssignee::source(assignee.as_ref()), &[offer], |_| ()) {
             MoveDecision::Move { .. } => format!("{home} serves, but has not been given the table"),
-            MoveDecision::Wait { remaining: left, .. } => {
-                format!("it returns to {home} in {} s", left.as_secs())
+            MoveDecision::Wait { remaining, .. } => {
+                format!("it returns to {home} in {} s", remaining.as_secs())
             }
             MoveDecision::Stay(stay) => self.why_no_substitute(&stay, standings),
         }

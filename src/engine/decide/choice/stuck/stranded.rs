@@ -68,7 +68,7 @@ impl PlacementFacts<'_> {
     }
 
     /// Returns true if we can reach `assignee`, but cannot reach any member that could replace it. The only remedy is to
-    /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
+    /// hand over to a leader that can reach more members (see `pick_intermediary` in `turns.rs`).
     fn lacks_replacement(&self, assignee: &Name) -> bool {
         let could_serve = |member: &MemberState<'_>| member.may_get_clients() && member.grade().is_up();
         self.members.get(assignee).is_some_and(MemberState::is_present)

@@ -111,7 +111,7 @@ impl PlacementFacts<'_> {
         let is_worth_a_detour =
             !outage.is_partial() || outage.stranded.iter().any(|state| !self.needs_proof(state));
         // Skip routes that already lead to their assigned assignee on another host, because a turn would not move them.
-        // Only `detour` below can help those routes.
+        // Only `pick_intermediary` below can help those routes.
         outage.stranded.retain(|state| !self.is_with_other_assignee(state));
         if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
             let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to.name));
@@ -130,14 +130,7 @@ impl PlacementFacts<'_> {
     /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
     /// unfinished move, because a pause must not freeze a move halfway.
     fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> RouteOutage<'a> {
-        // If forwarding keeps a route working, failed reads and throttled swaps are no reason for a turn. The other members
-        // probably have the same trouble with EC2.
-        let can_wait = |state: &RouteState<'_>| {
-            self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)
-        };
-        let needs_turn =
-            |state| (self.is_stranded(state) && !can_wait(state)) || self.has_abler_member(state);
-        let mut stranded: Vec<_> = routes.iter().filter(|state| needs_turn(*state)).collect();
+        let mut stranded: Vec<_> = routes.iter().filter(|state| self.needs_turn(state)).collect();
         if self.is_paused() {
             let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
             stranded.retain(|state| is_half_done && !state.is_at_assignee());
@@ -145,6 +138,16 @@ impl PlacementFacts<'_> {
         let works = |state: &&RouteState<'_>| !self.is_stranded(state) || self.is_forwarded(state);
         let working = routes.iter().filter(works).filter(|state| state.follows_owner).collect();
         RouteOutage { stranded, working, needs_only_ec2_calls: self.needs_only_ec2_calls(routes) }
+    }
+
+    fn needs_turn(&self, state: &RouteState<'_>) -> bool {
+        (self.is_stranded(state) && !self.can_route_wait(state)) || self.has_abler_member(state)
+    }
+
+    /// If forwarding keeps a route working, failed reads and throttled swaps are no reason for a turn. The other members
+    /// probably have the same trouble with EC2.
+    fn can_route_wait(&self, state: &RouteState<'_>) -> bool {
+        self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)
     }
 
     fn has_abler_member(&self, state: &RouteState<'_>) -> bool {
@@ -189,11 +192,9 @@ impl PlacementFacts<'_> {
             let name = member.name();
             let would_harm =
                 outage.is_partial() && !self.local_grade().is_matched_by(self.prospective_grade(member));
-            let is_worth_it = |state: &RouteState<'_>| {
-                !outage.moves_working_route(name) || self.justifies_move(member, state)
-            };
             let would_help = (outage.stranded.iter()).any(|state| {
-                self.could_restore(member, state, outage.needs_only_ec2_calls) && is_worth_it(state)
+                self.could_restore(member, state, outage.needs_only_ec2_calls)
+                    && (!outage.moves_working_route(name) || self.justifies_move(member, state))
             });
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
@@ -242,11 +243,8 @@ impl PlacementFacts<'_> {
     /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
     /// itself must not own the VIP.
     fn pick_intermediary(&self, outage: &RouteOutage<'_>) -> Option<PickedOwner> {
-        let is_beyond_reach = |name: &Name| {
-            self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
-        };
         self.pick_best_by(&SuccessorFilter::Voter, |member| {
-            if !member.healthy_peers().any(is_beyond_reach) {
+            if !member.healthy_peers().any(|name| self.is_voter_beyond_reach(name)) {
                 Err("does not reach that member either")
             } else if !self.may_have_turn(member.name(), outage.is_partial()) {
                 Err("has failed lately")
@@ -254,6 +252,10 @@ impl PlacementFacts<'_> {
                 Ok(())
             }
         })
+    }
+
+    fn is_voter_beyond_reach(&self, name: &Name) -> bool {
+        self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
     }
 
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs

@@ -44,7 +44,7 @@ impl ConfigDocument {
     }
 
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
-        let nest = |inner, key: &str| Value::Object(Map::from_iter([(key.to_owned(), inner)]));
+        let nest = |inner: Value, key: &str| Value::Object([(key.to_owned(), inner)].into_iter().collect());
         if let Value::Object(nested) = path.rsplit('.').fold(value.into(), nest) {
             merge(&mut self.0, &nested);
         }
@@ -78,12 +78,14 @@ impl ConfigDocument {
         let old = self.values();
         let new = newer.values();
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-        let change = |key: &String| ConfigKeyChange {
-            key: key.clone(),
-            old: old.get(key).cloned(),
-            new: new.get(key).cloned(),
-        };
-        keys.into_iter().map(change).filter(|change| change.old != change.new).collect()
+        keys.into_iter()
+            .map(|key| ConfigKeyChange {
+                key: key.clone(),
+                old: old.get(key).cloned(),
+                new: new.get(key).cloned(),
+            })
+            .filter(|change| change.old != change.new)
+            .collect()
     }
 
     /// Returns the edits that would be lost if `edited` were overwritten with `replacement`. `self` is the original

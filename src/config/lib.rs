@@ -77,18 +77,19 @@ impl EnvironmentSettings {
         let usual = Self::default();
         // Convert lossily, so that a value that is not Unicode is refused later as an invalid name.
         let member = std::env::var_os(MEMBER_ENV).map(|v| v.to_string_lossy().into_owned());
-        // systemd passes the unit's directories in environment variables, so each instance of vipd@.service gets its
-        // own directories. Use the first path of each variable, because a drop-in may append more.
-        let folder = |name: &str| {
-            let paths = std::env::var_os(name)?;
-            std::env::split_paths(&paths).next().filter(|path| path.is_absolute())
-        };
         Self {
             member,
-            state: folder("STATE_DIRECTORY").unwrap_or(usual.state),
-            runtime: folder("RUNTIME_DIRECTORY").unwrap_or(usual.runtime),
+            state: unit_directory("STATE_DIRECTORY").unwrap_or(usual.state),
+            runtime: unit_directory("RUNTIME_DIRECTORY").unwrap_or(usual.runtime),
         }
     }
+}
+
+/// systemd passes the unit's directories in environment variables, so each instance of vipd@.service gets its
+/// own directories. Use the first path of each variable, because a drop-in may append more.
+fn unit_directory(variable: &str) -> Option<PathBuf> {
+    let paths = std::env::var_os(variable)?;
+    std::env::split_paths(&paths).next().filter(|path| path.is_absolute())
 }
 
 /// Whether a configuration is meant for this host or for another. The TLS files can be checked only on the host that

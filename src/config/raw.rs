@@ -276,13 +276,14 @@ fn slip(line: &str, message: &str) -> Option<ConfigMistakeReason> {
 pub fn misplaced(key: &str) -> Option<String> {
     const TABLES: [&str; 11] =
         ["peer", "admin", "vip", "aws", "raft", "health", "policy", "relay", "tls", "metrics", "log"];
-    let has_key = |table: &&str| {
-        let error = toml::from_str::<RawConfig>(&format!("{table}.{key:?} = 0")).err();
-        error.is_none_or(|error| error.message().starts_with("invalid type"))
-    };
-    let tables: Vec<_> = TABLES.into_iter().filter(has_key).collect();
+    let tables: Vec<_> = TABLES.into_iter().filter(|table| table_has_key(table, key)).collect();
     let [only] = tables[..] else { return None };
     Some(format!("{key} belongs in [{only}]"))
+}
+
+fn table_has_key(table: &str, key: &str) -> bool {
+    let error = toml::from_str::<RawConfig>(&format!("{table}.{key:?} = 0")).err();
+    error.is_none_or(|error| error.message().starts_with("invalid type"))
 }
 
 fn mistake(

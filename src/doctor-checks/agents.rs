@@ -30,6 +30,13 @@ struct NetworkAgent {
     files: &'static [&'static str],
 }
 
+impl NetworkAgent {
+    fn is_present(&self, root: &FilesystemRoot) -> bool {
+        self.units.iter().any(|unit| enabled(root, unit) || root.exists(&running(unit)))
+            || self.files.iter().any(|file| root.exists(file))
+    }
+}
+
 const AGENTS: [NetworkAgent; 3] = [
     NetworkAgent {
         name: "nm-cloud-setup",
@@ -53,12 +60,8 @@ const AGENTS: [NetworkAgent; 3] = [
 
 /// Reports each network agent on this host, and whether it may remove a VIP from `interface`.
 pub fn agents(root: &FilesystemRoot, interface: &str) -> Vec<DoctorFinding> {
-    let is_here = |agent: &&NetworkAgent| {
-        agent.units.iter().any(|unit| enabled(root, unit) || root.exists(&running(unit)))
-            || agent.files.iter().any(|file| root.exists(file))
-    };
     let services = ["NetworkManager", "systemd-networkd"].into_iter().filter(|name| runs(root, name));
-    let names = AGENTS.iter().filter(is_here).map(|agent| agent.name).chain(services);
+    let names = AGENTS.iter().filter(|agent| agent.is_present(root)).map(|agent| agent.name).chain(services);
     let mut found: Vec<_> = names
         .map(|name| match interface {
             "lo" if name == "systemd-networkd"
@@ -105,18 +108,20 @@ const NOT_OF_LO: [&str; 5] = ["Driver=", "Path=", "Kind=", "MACAddress=", "Perma
 /// Returns true if a `.network` file matches interfaces by name or by type, and `lo` meets all its conditions.
 fn matches_lo(text: &str) -> bool {
     let list = |key| values(text, "[Match]", key).join(" ");
-    let includes = |list: &str, word: &str| {
-        let matches = |pattern: &str| {
-            pattern.strip_suffix('*').map_or(pattern == word, |start| word.starts_with(start))
-        };
-        let is_listed = list.split([' ', '\t', '!']).any(matches);
-        // A leading `!` inverts the list.
-        list.is_empty() || is_listed != list.starts_with('!')
-    };
     let [names, types] = ["Name=", "Type="].map(list);
     let has_condition = !names.is_empty() || !types.is_empty();
     let needs_more = NOT_OF_LO.map(list).iter().any(|list| !list.is_empty() && !list.starts_with('!'));
-    has_condition && !needs_more && includes(&names, "lo") && includes(&types, "loopback")
+    has_condition && !needs_more && list_includes(&names, "lo") && list_includes(&types, "loopback")
+}
+
+fn list_includes(list: &str, word: &str) -> bool {
+    let is_listed = list.split([' ', '\t', '!']).any(|pattern| pattern_matches(pattern, word));
+    // A leading `!` inverts the list.
+    list.is_empty() || is_listed != list.starts_with('!')
+}
+
+fn pattern_matches(pattern: &str, word: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == word, |start| word.starts_with(start))
 }
 
 /// Returns the values that a `.network` file assigns to `key` in `section`.

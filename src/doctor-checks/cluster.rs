@@ -169,12 +169,12 @@ fn targets(status: &proto::Status) -> DoctorFinding {
             mend,
         );
     }
-    let fit =
-        Vec::from_iter(others.iter().filter(|m| m.unfit.as_deref() == Some("")).map(|m| m.name.as_str()))
-            .join(", ");
+    let fit: Vec<_> =
+        others.iter().filter(|m| m.unfit.as_deref() == Some("")).map(|m| m.name.as_str()).collect();
+    let fit = fit.join(", ");
     if fit.is_empty() {
-        let reasons =
-            Vec::from_iter(others.iter().filter_map(|m| Some(cut(m.unfit.as_ref()?, UNFIT_MAX)))).join("; ");
+        let reasons: Vec<_> = others.iter().filter_map(|m| Some(cut(m.unfit.as_ref()?, UNFIT_MAX))).collect();
+        let reasons = reasons.join("; ");
         let reasons = if others.is_empty() { "the cluster has one member" } else { &reasons };
         return DoctorFinding::new(
             FindingLevel::Fail,

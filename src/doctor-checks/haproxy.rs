@@ -54,14 +54,15 @@ pub fn bind_for_ports(
 ) -> Vec<DoctorFinding> {
     let HaproxyCfgFiles { config, unread, .. } = &*files::read(root);
     let knows_all_binds = unread.is_empty() && !config.has_unknown_binds;
-    let judge = |vip: &Vip| {
-        let listeners = VipListeners::new(*vip, vips, config.service_binds(service_ports), network);
+    let mut findings = Vec::new();
+    for &vip in vips {
+        let listeners = VipListeners::new(vip, vips, config.service_binds(service_ports), network);
         let is_refused = listeners.is_refused(service_ports, knows_all_binds);
-        let nonlocal_bind = binds_foreign_addresses(root, *vip);
+        let nonlocal_bind = binds_foreign_addresses(root, vip);
         let found = listeners.judge(nonlocal_bind, service_ports, is_refused, knows_all_binds);
-        if is_refused { found.blocking(BlockedClients::Address(*vip)) } else { found }
-    };
-    vips.iter().map(judge).collect()
+        findings.push(if is_refused { found.blocking(BlockedClients::Address(vip)) } else { found });
+    }
+    findings
 }
 
 /// Returns the ports on which this member would serve clients, grouped by VIP.
@@ -187,15 +188,16 @@ impl<'a> VipListeners<'a> {
     /// Returns true if the sockets show that all clients of the VIP are refused: HAProxy listens on a port for clients, but on
     /// none for this VIP. Without any such socket, HAProxy may be serving behind NAT, as in a container.
     fn is_refused(&self, service_ports: &BTreeSet<u16>, knows_all_binds: bool) -> bool {
-        let lines = || self.binds.iter().filter(|bind| is_wanted(bind, service_ports));
-        let is_haproxys = |socket: &ListeningSocket| lines().any(|bind| bind.has_port(socket.address.port()));
+        let lines: Vec<_> = self.binds.iter().filter(|bind| is_wanted(bind, service_ports)).collect();
+        let is_haproxys =
+            |socket: &ListeningSocket| lines.iter().any(|bind| bind.has_port(socket.address.port()));
         if !self.network.listeners.iter().any(is_haproxys) {
             return false;
         }
         if service_ports.is_empty() {
             // If all lines are bound elsewhere, whatever listens for the VIP is another program.
             return self.answered.is_empty()
-                || (knows_all_binds && lines().all(|bind| self.is_bound_elsewhere(bind)));
+                || (knows_all_binds && lines.iter().all(|bind| self.is_bound_elsewhere(bind)));
         }
         // A socket on the VIP itself is meant for clients, even if its port is not declared.
         !self.serving().any(|socket| {
@@ -225,10 +227,10 @@ impl<'a> VipListeners<'a> {
     /// packets are considered.
     fn deaf_interface(&self, bind: &BindLine) -> Option<&'a String> {
         let sockets: Vec<_> = self.serving().filter(|socket| bind.has_port(socket.address.port())).collect();
-        let hears = |name: &String| {
-            sockets.iter().any(|socket| socket.interface.as_ref().is_none_or(|own| own == name))
-        };
-        self.network.outside.iter().find(|name| !hears(name))
+        self.network
+            .outside
+            .iter()
+            .find(|name| !sockets.iter().any(|socket| listens_on_interface(socket, name)))
     }
 
     fn ports(&self) -> Vec<proto::ServicePort> {
@@ -239,16 +241,20 @@ impl<'a> VipListeners<'a> {
         } else {
             self.answered.iter().map(|port| (*port, *port)).collect()
         };
-        let has_wildcard =
-            |port| self.serving().any(|s| s.address.port() == port && s.address.ip().is_unspecified());
-        let one = |(first, last): (u16, u16)| proto::ServicePort {
-            vip: self.vip.ip().to_string(),
-            first: first.into(),
-            last: last.into(),
-            vip_only: !has_wildcard(first),
-            configured,
-        };
-        ranges.into_iter().map(one).collect()
+        ranges
+            .into_iter()
+            .map(|(first, last)| proto::ServicePort {
+                vip: self.vip.ip().to_string(),
+                first: first.into(),
+                last: last.into(),
+                vip_only: !self.has_wildcard(first),
+                configured,
+            })
+            .collect()
+    }
+
+    fn has_wildcard(&self, port: u16) -> bool {
+        self.serving().any(|socket| socket.address.port() == port && socket.address.ip().is_unspecified())
     }
 
     /// Returns the finding for this VIP. `nonlocal_bind` is true if the `ip_nonlocal_bind` sysctl is set.
@@ -335,7 +341,8 @@ impl<'a> VipListeners<'a> {
     fn lines_to_fix(&self, bad: &[&BindLine]) -> (String, String) {
         let (lines, fixes): (Vec<_>, BTreeSet<_>) =
             bad.iter().take(LINES_SHOWN).map(|bind| self.explain(bind)).unzip();
-        (lines.join("; "), Vec::from_iter(fixes).join(". Or: "))
+        let fixes: Vec<_> = fixes.into_iter().collect();
+        (lines.join("; "), fixes.join(". Or: "))
     }
 
     /// Warns that only some `bind` lines listen for the VIP. Typically the statistics page is reachable on the VIP, but
@@ -404,6 +411,10 @@ impl<'a> VipListeners<'a> {
             format!("ss -ltnp shows whose they are; {how}"),
         )
     }
+}
+
+fn listens_on_interface(socket: &ListeningSocket, name: &str) -> bool {
+    socket.interface.as_ref().is_none_or(|own| own == name)
 }
 
 fn sysctl(vip: Vip) -> String {

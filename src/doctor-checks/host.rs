@@ -70,7 +70,6 @@ pub fn rp_filter(root: &FilesystemRoot, vips: &[Vip]) -> Vec<DoctorFinding> {
     if vips.iter().all(|vip| vip.ip().is_ipv6()) {
         return vec![DoctorFinding::ok(check, "rp_filter does not apply, because no VIP is IPv4")];
     }
-    let value = |name: &str| root.number(&format!("proc/sys/net/ipv4/conf/{name}/rp_filter")).unwrap_or(0);
     let outside = outside(root);
     if outside.is_empty() {
         return vec![DoctorFinding::new(
@@ -81,35 +80,41 @@ pub fn rp_filter(root: &FilesystemRoot, vips: &[Vip]) -> Vec<DoctorFinding> {
             "ip route show table all default; sysctl -a --pattern 'ipv4.*rp_filter'",
         )];
     }
-    // The kernel uses the maximum of the `all` setting and the interface's own setting (ip-sysctl, rp_filter).
-    let is_strict = |dev: &String| value("all").max(value(dev)) == 1;
     // Strict filtering is harmless on an interface if it is the only one with a default route, because responses then
     // leave through that same interface.
     let is_only_way_out = |dev: &String| outside.len() == 1 && outside.contains(dev);
     let mut ways_in = outside.clone();
     ways_in.extend(hardware(root).into_iter().filter(|dev| !outside.contains(dev)));
-    let strict: Vec<_> = ways_in.iter().filter(|dev| is_strict(dev) && !is_only_way_out(dev)).collect();
+    let strict: Vec<_> =
+        ways_in.iter().filter(|dev| is_rp_filter_strict(root, dev) && !is_only_way_out(dev)).collect();
     if strict.is_empty() {
         let checked = format!("looked at {}; answers leave by {}", ways_in.join(", "), outside.join(", "));
         return vec![DoctorFinding::ok(check, format!("rp_filter lets the VIP's packets in ({checked})"))];
     }
-    let one = |dev: &&String| {
-        let all_out = outside.join(", ");
-        DoctorFinding::new(
-            FindingLevel::Warn,
-            check,
-            format!("rp_filter is strict on {dev}, and answers leave by {all_out}"),
-            format!(
-                "if {dev} is the interface of aws.eni, the kernel drops each of the VIP's packets whose answer would leave by \
+    strict.iter().map(|dev| strict_rp_filter(check, dev, &outside)).collect()
+}
+
+fn is_rp_filter_strict(root: &FilesystemRoot, dev: &str) -> bool {
+    let value = |name: &str| root.number(&format!("proc/sys/net/ipv4/conf/{name}/rp_filter")).unwrap_or(0);
+    // The kernel uses the maximum of the `all` setting and the interface's own setting (ip-sysctl, rp_filter).
+    value("all").max(value(dev)) == 1
+}
+
+fn strict_rp_filter(check: &'static str, dev: &str, outside: &[String]) -> DoctorFinding {
+    let all_out = outside.join(", ");
+    DoctorFinding::new(
+        FindingLevel::Warn,
+        check,
+        format!("rp_filter is strict on {dev}, and answers leave by {all_out}"),
+        format!(
+            "if {dev} is the interface of aws.eni, the kernel drops each of the VIP's packets whose answer would leave by \
                  another one"
-            ),
-            format!(
-                "sysctl -w net.ipv4.conf.{dev}.rp_filter=2, and the line net.ipv4.conf.{dev}.rp_filter = 2 in \
+        ),
+        format!(
+            "sysctl -w net.ipv4.conf.{dev}.rp_filter=2, and the line net.ipv4.conf.{dev}.rp_filter = 2 in \
                  /etc/sysctl.d/60-vip.conf"
-            ),
-        )
-    };
-    strict.iter().map(one).collect()
+        ),
+    )
 }
 
 /// The interfaces on which packets from the VPC may arrive. Container, bridge and tunnel interfaces are excluded.
@@ -120,10 +125,13 @@ fn hardware(root: &FilesystemRoot) -> Vec<String> {
     ];
     let text = root.read("proc/net/dev").unwrap_or_default();
     let names = text.lines().filter_map(|line| line.split_once(':').map(|(name, _)| name.trim().to_owned()));
-    let is_down = |name: &str| {
-        root.read(&format!("sys/class/net/{name}/operstate")).is_some_and(|state| state.trim() == "down")
-    };
-    names.filter(|name| !software.iter().any(|prefix| name.starts_with(prefix)) && !is_down(name)).collect()
+    names
+        .filter(|name| !software.iter().any(|prefix| name.starts_with(prefix)) && !is_down(root, name))
+        .collect()
+}
+
+fn is_down(root: &FilesystemRoot, name: &str) -> bool {
+    root.read(&format!("sys/class/net/{name}/operstate")).is_some_and(|state| state.trim() == "down")
 }
 
 /// Checks for routing loops. If a host has IP forwarding on and does not have the VIP, it sends the VIP's packets back
@@ -197,11 +205,7 @@ pub fn scheduling(root: &FilesystemRoot) -> DoctorFinding {
 pub fn locked_memory(root: &FilesystemRoot) -> DoctorFinding {
     let check = "memory";
     let status = root.read("proc/self/status").unwrap_or_default();
-    let of = |key: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(key))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    match (of("VmLck:"), of("VmRSS:")) {
+    match (status_kib(&status, "VmLck:"), status_kib(&status, "VmRSS:")) {
         // `locked` can exceed `resident`. Every mapped page counts as locked, but it becomes resident only when it is
         // first used (mlock2(2), MCL_ONFAULT).
         (Some(locked), Some(resident)) if locked >= resident => {
@@ -224,6 +228,12 @@ pub fn locked_memory(root: &FilesystemRoot) -> DoctorFinding {
             "systemctl show --property LimitMEMLOCK vipd",
         ),
     }
+}
+
+/// Returns the size in KiB that `status`, the text of `/proc/PID/status`, gives for `key`.
+fn status_kib(status: &str, key: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(key))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()
 }
 
 /// Returns the name of the running time synchronization service, if vipd recognizes one.

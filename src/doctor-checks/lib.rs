@@ -44,7 +44,7 @@ pub async fn of_the_host(
     rules: Vec<(Vip, String)>,
     private_ips: Vec<Vip>,
 ) -> Vec<DoctorFinding> {
-    let read = move || {
+    let task = tokio::task::spawn_blocking(move || {
         let mut all = certificate::tls(&root, &config, clock::wall());
         all.extend([host::scheduling(&root), host::locked_memory(&root)]);
         all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
@@ -53,9 +53,9 @@ pub async fn of_the_host(
             all.extend(loops(&root, &config.vip.addresses, &rules));
         }
         all
-    };
+    });
     // The default is never used: the task fails only if it panics, and a panic terminates the whole process.
-    tokio::task::spawn_blocking(read).await.unwrap_or_default()
+    task.await.unwrap_or_default()
 }
 
 /// Checks that the kernel drops a VIP's packets while another member has the VIP. Checks one VIP per IP version.

@@ -80,7 +80,8 @@ pub fn judge(
     }
     let owner = status.owner.as_deref();
     let owners_ports = owner.and_then(|name| Some((name, examined.get(name)?.service_ports.as_ref()?)));
-    let mut all = Vec::from_iter(owners_ports.and_then(|(owner, served)| missing(listed, owner, served)));
+    let mut all: Vec<_> =
+        owners_ports.and_then(|(owner, served)| missing(listed, owner, served)).into_iter().collect();
     if by_reach.is_empty() {
         all.push(not_probed(listed));
     } else {
@@ -206,11 +207,8 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
     if listed.omitted > 0 {
         return None;
     }
-    let has = |port: &proto::ServicePort| {
-        listed.ports.iter().any(|own| own.vip == port.vip && (own.first..=own.last).contains(&port.first))
-    };
     let (shared, mut lacking): (Vec<_>, Vec<_>) =
-        served.ports.iter().filter(|port| port.configured).partition(|port| has(port));
+        served.ports.iter().filter(|port| port.configured).partition(|port| includes_port(listed, port));
     if !served.derived && !served.to_probe.is_empty() {
         lacking.retain(|port| {
             served.to_probe.iter().any(|declared| (port.first..=port.last).contains(declared))
@@ -230,6 +228,10 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
         "clients of such a port are refused after a failover to this member",
         format!("give haproxy.cfg the frontends that {owner} has; then systemctl reload-or-restart haproxy"),
     ))
+}
+
+fn includes_port(listed: &proto::ServicePorts, port: &proto::ServicePort) -> bool {
+    listed.ports.iter().any(|own| own.vip == port.vip && (own.first..=own.last).contains(&port.first))
 }
 
 fn shown(port: &proto::ServicePort) -> String {

@@ -1,6 +1,7 @@
 //! Examines a host whose vipd does not answer. `vipctl` runs this itself, so nothing here needs the daemon or EC2.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use super::finding::{DoctorFinding, FindingLevel};
@@ -79,21 +80,26 @@ fn credentials(config: &Config) -> Option<DoctorFinding> {
 /// Warns if any of vipd's own ports is already in use. Also removes the listeners on those ports from `network`, so
 /// that later checks do not mistake them for service ports.
 fn taken_ports(config: &Config, network: &mut HostNetworkSnapshot) -> Vec<DoctorFinding> {
-    let is_taken = |own: &std::net::SocketAddr| {
-        let mut on_port = network.listeners.iter().filter(|listener| listener.address.port() == own.port());
-        on_port.any(|listener| own.ip().is_unspecified() || listener.covers(own.ip()))
-    };
-    let ports: Vec<u16> =
-        own_ports::addresses(config).into_iter().filter(is_taken).map(|own| own.port()).collect();
+    let ports: Vec<u16> = own_ports::addresses(config)
+        .into_iter()
+        .filter(|own| is_taken(network, *own))
+        .map(|own| own.port())
+        .collect();
     network.listeners.retain(|listener| !ports.contains(&listener.address.port()));
-    let finding = |port: &u16| {
-        DoctorFinding::new(
-            FindingLevel::Warn,
-            CHECK,
-            format!("port {port} is in use"),
-            "either vipd runs and hangs, or another program keeps vipd from listening",
-            format!("ss -ltnp 'sport = :{port}' names the process"),
-        )
-    };
-    ports.iter().map(finding).collect()
+    ports.into_iter().map(port_in_use).collect()
+}
+
+fn is_taken(network: &HostNetworkSnapshot, own: SocketAddr) -> bool {
+    let mut on_port = network.listeners.iter().filter(|listener| listener.address.port() == own.port());
+    on_port.any(|listener| own.ip().is_unspecified() || listener.covers(own.ip()))
+}
+
+fn port_in_use(port: u16) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Warn,
+        CHECK,
+        format!("port {port} is in use"),
+        "either vipd runs and hangs, or another program keeps vipd from listening",
+        format!("ss -ltnp 'sport = :{port}' names the process"),
+    )
 }

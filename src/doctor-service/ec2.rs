@@ -136,42 +136,39 @@ fn advertised(
     let eni = seen.eni.as_ref().map_or("ENI", EniId::as_str);
     let routes = tables.iter().flat_map(|t| t.advertised.iter().map(move |(vip, by)| (t, vip, by)));
     let create = config.aws.create_missing;
-    let finding = |(table, vip, by): (&RouteTableAttributes, &Vip, &String)| {
-        DoctorFinding::new(
-            if create { FindingLevel::Warn } else { FindingLevel::Fail },
-            TABLES,
-            format!("{}: {vip} is only advertised, by {by}", table.id),
-            "EC2 does not replace an advertised route, so the VIP does not move there until it has one of its own",
-            if create {
-                "nothing: the owner creates the route (aws.create_missing)".to_owned()
-            } else {
-                create_command(table.id.as_str(), &vip.to_string(), eni)
-            },
-        )
-    };
-    routes.map(finding).collect()
+    routes.map(|(table, vip, by)| only_advertised(table, vip, by, eni, create)).collect()
+}
+
+fn only_advertised(
+    table: &RouteTableAttributes,
+    vip: &Vip,
+    by: &str,
+    eni: &str,
+    create: bool,
+) -> DoctorFinding {
+    DoctorFinding::new(
+        if create { FindingLevel::Warn } else { FindingLevel::Fail },
+        TABLES,
+        format!("{}: {vip} is only advertised, by {by}", table.id),
+        "EC2 does not replace an advertised route, so the VIP does not move there until it has one of its own",
+        if create {
+            "nothing: the owner creates the route (aws.create_missing)".to_owned()
+        } else {
+            create_command(table.id.as_str(), &vip.to_string(), eni)
+        },
+    )
 }
 
 /// Warns about unmanaged tables in the VPC that have a route for a VIP. Clients in their subnets would not follow a
 /// move.
 fn elsewhere(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
     let members: Vec<&str> = seen.members.iter().map(String::as_str).collect();
-    let finding = |route: &UnmanagedRoute| {
-        let UnmanagedRoute { table, destination, target, .. } = route;
-        DoctorFinding::new(
-            FindingLevel::Warn,
-            TABLES,
-            format!("{table} has a route for {destination} to {target}, and vipd does not manage the table"),
-            "the route stays when the VIP moves: clients in the subnets of that table reach no owner then",
-            unmanaged::remedy(&[route], &members, config),
-        )
-    };
     match &seen.unmanaged {
         Ok(tables) => tables
             .routes
             .iter()
             .filter(|route| route.concerns(&members))
-            .map(finding)
+            .map(|route| unmanaged_route(config, route, &members))
             .chain(unrouted(config, tables))
             .collect(),
         Err(error) => vec![DoctorFinding::new(
@@ -182,6 +179,17 @@ fn elsewhere(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> 
             "aws ec2 describe-route-tables --filters Name=vpc-id,Values=VPC",
         )],
     }
+}
+
+fn unmanaged_route(config: &Config, route: &UnmanagedRoute, members: &[&str]) -> DoctorFinding {
+    let UnmanagedRoute { table, destination, target, .. } = route;
+    DoctorFinding::new(
+        FindingLevel::Warn,
+        TABLES,
+        format!("{table} has a route for {destination} to {target}, and vipd does not manage the table"),
+        "the route stays when the VIP moves: clients in the subnets of that table reach no owner then",
+        unmanaged::remedy(&[route], members, config),
+    )
 }
 
 /// Names the tables whose subnets cannot reach the VIP. That may be intended, and the main table may have no subnet at all.
@@ -279,7 +287,12 @@ fn ways(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
         let why = if config.aws.use_proxy { "no proxy is set for it" } else { "aws.use_proxy = false" };
         return vec![DoctorFinding::ok(check, format!("EC2 is asked directly: {why}"))];
     }
-    let one = |EndpointProxyStatus { host, proxy, bypass_reason: past }: &EndpointProxyStatus| match past {
+    seen.reached.iter().map(|status| proxy_path(check, status)).collect()
+}
+
+fn proxy_path(check: &'static str, status: &EndpointProxyStatus) -> DoctorFinding {
+    let EndpointProxyStatus { host, proxy, bypass_reason } = status;
+    match bypass_reason {
         None => DoctorFinding::ok(
             check,
             format!("{host} is reached through the proxy {proxy}, as the environment says"),
@@ -293,8 +306,7 @@ fn ways(config: &Config, seen: &Ec2SetupObservation) -> Vec<DoctorFinding> {
             "after each start the proxy is tried first, which delays the first answer",
             format!("set aws.use_proxy = false, or add {host} to NO_PROXY; then systemctl restart vipd"),
         ),
-    };
-    seen.reached.iter().map(one).collect()
+    }
 }
 
 /// Reports that EC2 did not respond before the doctor's timeout.
@@ -309,9 +321,13 @@ pub fn silent(after: Duration) -> DoctorFinding {
 }
 
 fn vip_outside(config: &Config, tables: &[RouteTableAttributes]) -> Vec<DoctorFinding> {
+    config.vip.addresses.iter().map(|vip| vip_address(*vip, tables)).collect()
+}
+
+fn vip_address(vip: Vip, tables: &[RouteTableAttributes]) -> DoctorFinding {
     let check = "vip-address";
     let local = || tables.iter().flat_map(|t| &t.local);
-    let one = |vip: &vipd_model::Vip| match local().find(|cidr| cidr.contains(&vip.ip())) {
+    match local().find(|cidr| cidr.contains(&vip.ip())) {
         Some(cidr) => DoctorFinding::new(
             FindingLevel::Fail,
             check,
@@ -324,8 +340,7 @@ fn vip_outside(config: &Config, tables: &[RouteTableAttributes]) -> Vec<DoctorFi
             let known: Vec<_> = known.into_iter().collect();
             DoctorFinding::ok(check, format!("{vip} lies outside of {}", known.join(", ")))
         }
-    };
-    config.vip.addresses.iter().map(one).collect()
+    }
 }
 
 fn interface(config: &Config, seen: &Ec2SetupObservation) -> DoctorFinding {

@@ -151,24 +151,15 @@ fn secondary_addresses(
     interface: &EniAddresses,
     all: &BTreeMap<AllocationId, ElasticIp>,
 ) -> DoctorFinding {
-    let fail = |finding: &str, mend: &str| {
-        DoctorFinding::new(
-            FindingLevel::Fail,
-            SECONDARY,
-            finding,
-            "this member cannot receive the Elastic IPs",
-            mend,
-        )
-    };
     let assigned = AssignedPrivateIps { primary: interface.primary, secondary: interface.secondary.clone() };
     let chosen = match assigned.choose(eni, &config.vip.elastic_ips, &config.aws.private_ips, pairs) {
         Ok(chosen) => chosen,
-        Err(unfit) => return fail(&unfit.problem, &unfit.remedy),
+        Err(unfit) => return cannot_receive(&unfit.problem, &unfit.remedy),
     };
     for ip in &chosen {
         if let Some(foreign) = associated(all, eni, *ip).filter(|id| !config.vip.elastic_ips.contains(id)) {
             let finding = format!("{ip} has the Elastic IP {foreign}, which is not the cluster's");
-            return fail(
+            return cannot_receive(
                 &finding,
                 &format!("assign another secondary address to {eni}, and name it in aws.private_ips"),
             );
@@ -176,6 +167,16 @@ fn secondary_addresses(
     }
     let chosen: Vec<String> = chosen.iter().map(ToString::to_string).collect();
     DoctorFinding::ok(SECONDARY, format!("{eni} receives the Elastic IPs on {}", chosen.join(", ")))
+}
+
+fn cannot_receive(finding: &str, mend: &str) -> DoctorFinding {
+    DoctorFinding::new(
+        FindingLevel::Fail,
+        SECONDARY,
+        finding,
+        "this member cannot receive the Elastic IPs",
+        mend,
+    )
 }
 
 /// Warns if outgoing connections use a secondary address as their source. That happens on RHEL, which puts a secondary

@@ -2,11 +2,11 @@
 //! failover.
 //!
 //! ```text
-//!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
-//!                          |                            --> ec2                     Inspect, with DryRuns
-//!                          |                            --> elastic                 Inspect
-//!                          |                            --> cluster                 the problems of `status`
-//!                          |                            --> service_ports           the probes, from that status
+//!   vipctl doctor --> AdminHandler --MemberExaminer--> Doctor --> host, agents, haproxy   files below a root directory
+//!                          |                                  --> ec2                     CloudInspector, with DryRuns
+//!                          |                                  --> elastic                 CloudInspector
+//!                          |                                  --> cluster                 the problems of `status`
+//!                          |                                  --> service_ports           the probes, from that status
 //!                          '--Forward--> every other member examines itself
 //!   vipctl doctor --> stopped, if vipd does not answer
 //! ```
@@ -183,8 +183,8 @@ impl Doctor {
         }
     }
 
-    /// Judges the result of `look` and the Elastic IPs, and updates the blockers. A failed read proves no repair, so it leaves the blockers
-    /// as they are.
+    /// Judges the result of `observe_ec2` and the Elastic IPs, and updates the blockers. A failed read proves no repair,
+    /// so it leaves the blockers as they are.
     async fn judge_ec2(
         &self,
         place: &Ec2Context,
@@ -274,12 +274,8 @@ impl Doctor {
             return results;
         }
         let config = self.config();
-        let age = |id: &RouteResource| {
-            let right = me.rights.iter().find(|r| r.route_table == id.as_str());
-            right.map_or(u64::MAX, |r| if r.allowed { r.age_ms } else { u64::MAX - 1 })
-        };
         let mut order: Vec<_> = resources.to_vec();
-        order.sort_by_key(|id| std::cmp::Reverse(age(id)));
+        order.sort_by_key(|id| std::cmp::Reverse(dry_run_age_ms(me, id)));
         order.truncate(DRY_RUNS_MAX);
         let swaps: Vec<RouteSwap> =
             order.iter().flat_map(|resource| swaps(&config, me, eni, resource)).collect();
@@ -361,7 +357,8 @@ impl Doctor {
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let mut health_findings = Vec::from_iter(health::checks(&config.health, &self.health.borrow()));
+        let mut health_findings: Vec<_> =
+            health::checks(&config.health, &self.health.borrow()).into_iter().collect();
         health_findings.extend(of_disk);
         health_findings.extend(address(&status, &me));
         // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has
@@ -430,6 +427,13 @@ impl Doctor {
     }
 }
 
+/// Returns the age of the last DryRun for `id`. A resource without a result counts as the oldest, and a denied one as
+/// the next oldest.
+fn dry_run_age_ms(me: &proto::Member, id: &RouteResource) -> u64 {
+    let right = me.rights.iter().find(|r| r.route_table == id.as_str());
+    right.map_or(u64::MAX, |r| if r.allowed { r.age_ms } else { u64::MAX - 1 })
+}
+
 /// Lists this host's interfaces and listening sockets, excluding vipd's own sockets.
 async fn network(config: &Config) -> io::Result<HostNetworkSnapshot> {
     let own = own_ports::addresses(config);
@@ -446,13 +450,14 @@ fn private_ips(member: &proto::Member) -> Vec<Vip> {
 
 /// The EC2 calls that would point `resource` at the member `me`.
 fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &RouteResource) -> Vec<RouteSwap> {
-    let swap = |route, verb| RouteSwap { route, eni: eni.clone(), action: verb };
+    let swap = |route, action| RouteSwap { route, eni: eni.clone(), action };
     match resource {
         RouteResource::Table(table) => {
-            let verbs = [Some(SwapAction::Replace), config.aws.create_missing.then_some(SwapAction::Create)];
+            let actions =
+                [Some(SwapAction::Replace), config.aws.create_missing.then_some(SwapAction::Create)];
             let route =
                 config.vip.addresses.first().map(|vip| RouteKey::Overlay { table: table.clone(), vip: *vip });
-            verbs.into_iter().filter_map(|verb| Some(swap(route.clone()?, verb?))).collect()
+            actions.into_iter().filter_map(|action| Some(swap(route.clone()?, action?))).collect()
         }
         RouteResource::ElasticIp(allocation) => {
             let own = config.vip.elastic_ips.iter().zip(&me.private_ips).filter(|(id, _)| *id == allocation);

@@ -65,13 +65,13 @@ enum InterceptorError {
 impl Ec2CallInterceptor {
     pub(super) fn new(
         action: &'static str,
-        tail: String,
+        user_agent_suffix: String,
         fence: Option<Arc<AttemptFence>>,
         clock: &Arc<Mutex<Ec2ClockOffset>>,
     ) -> Self {
         Self {
             action,
-            user_agent_suffix: tail,
+            user_agent_suffix,
             fence,
             access_key: Arc::default(),
             signed_at: Arc::default(),

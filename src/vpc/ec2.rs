@@ -272,11 +272,9 @@ impl Ec2Client {
         let send = request.customize().interceptor(call.clone()).send();
         let output = self.run(&call, send).await?;
         let mut found = output.network_interfaces.into_iter().flatten();
-        let missing = || CloudError::Garbled {
-            action: call.action,
-            message: format!("the answer does not tell of {eni}"),
-        };
-        found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(missing)
+        found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(|| {
+            CloudError::Garbled { action: call.action, message: format!("the answer does not tell of {eni}") }
+        })
     }
 
     /// Disables the source/dest check on `eni`. No permit is needed, because a member only ever does this to its own

@@ -113,12 +113,13 @@ pub async fn identity(endpoint: Option<&str>) -> Result<InstanceIdentity, ImdsEr
     let v4 = ask(&client, of_mac("vpc-ipv4-cidr-blocks"), CIDRS).await?;
     // IMDS returns 404 if the VPC has no IPv6 ranges.
     let v6 = if_any(&client, of_mac("vpc-ipv6-cidr-blocks"), CIDRS).await?.unwrap_or_default();
-    let parse = |text: &str| {
-        text.parse().map_err(|_| ImdsError::Cidr { what: CIDRS.what, key: CIDRS.key, text: text.to_owned() })
-    };
     let vpc_cidrs =
-        v4.split_whitespace().chain(v6.split_whitespace()).map(parse).collect::<Result<_, _>>()?;
+        v4.split_whitespace().chain(v6.split_whitespace()).map(parse_cidr).collect::<Result<_, _>>()?;
     Ok(InstanceIdentity { region, zone, eni, vpc_cidrs })
+}
+
+fn parse_cidr(text: &str) -> Result<IpNet, ImdsError> {
+    text.parse().map_err(|_| ImdsError::Cidr { what: CIDRS.what, key: CIDRS.key, text: text.to_owned() })
 }
 
 /// Reads the VPC id of the primary network interface. Returns `None` if `eni` is a different interface, because that

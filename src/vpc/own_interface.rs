@@ -45,7 +45,8 @@ pub async fn watch(
         };
         match finding {
             Some(Ok(why)) => {
-                (was_ineligible, was_unread) = (why.is_some(), false);
+                was_ineligible = why.is_some();
+                was_unread = false;
                 if events.send(Event::Ineligible(why)).await.is_err() {
                     return;
                 }

@@ -55,18 +55,15 @@ impl OwnVpc {
         listed: &[RouteTableId],
         ask: impl Future<Output = Option<String>>,
     ) -> Vec<RouteTable> {
-        let only_tagged = |table: &RouteTable| {
-            table.route_table_id()?.parse::<RouteTableId>().ok().filter(|id| !listed.contains(id))
-        };
         let vpcs = found.iter().filter_map(RouteTable::vpc_id).collect::<BTreeSet<_>>().len();
-        if vpcs > 1 && found.iter().any(|table| only_tagged(table).is_some()) {
+        if vpcs > 1 && found.iter().any(|table| unlisted_id(table, listed).is_some()) {
             self.learn(ask).await;
         }
         let Some(own) = self.get() else { return found };
         let mut managed = Vec::new();
         let mut foreign = ForeignRouteTables::new();
         for table in found {
-            match (only_tagged(&table), table.vpc_id()) {
+            match (unlisted_id(&table, listed), table.vpc_id()) {
                 (Some(id), Some(vpc)) if vpc != own => drop(foreign.insert(id, vpc.to_owned())),
                 _ => managed.push(table),
             }
@@ -94,4 +91,9 @@ impl OwnVpc {
             ),
         }
     }
+}
+
+/// Returns the id of `table`, unless the configuration lists the table.
+fn unlisted_id(table: &RouteTable, listed: &[RouteTableId]) -> Option<RouteTableId> {
+    table.route_table_id()?.parse::<RouteTableId>().ok().filter(|id| !listed.contains(id))
 }

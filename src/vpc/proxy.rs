@@ -81,12 +81,7 @@ impl fmt::Debug for HttpProxySelector {
 impl HttpProxySelector {
     /// Reads HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY, in upper or lower case. `None` if no proxy is set.
     pub fn of_environment() -> Option<Self> {
-        let is_set = |name: &str| {
-            [name.to_owned(), name.to_lowercase()]
-                .iter()
-                .any(|n| std::env::var_os(n).is_some_and(|v| !v.is_empty()))
-        };
-        ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"].into_iter().any(is_set).then(|| Self {
+        ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"].into_iter().any(is_variable_set).then(|| Self {
             config: ProxyConfig::from_env(),
             matcher: Matcher::from_env(),
             paths: Mutex::default(),
@@ -102,13 +97,15 @@ impl HttpProxySelector {
 
     /// The current path to each host that was called. Hosts without a configured proxy are left out.
     pub fn reached(&self) -> Vec<EndpointProxyStatus> {
-        let ways = self.paths.lock();
-        let reached = |(host, now): (&String, &EndpointPathState)| EndpointProxyStatus {
-            host: host.clone(),
-            proxy: now.proxy.clone(),
-            bypass_reason: (now.path == EndpointPath::Direct).then(|| now.why.clone()),
-        };
-        ways.iter().map(reached).collect()
+        let paths = self.paths.lock();
+        paths
+            .iter()
+            .map(|(host, now)| EndpointProxyStatus {
+                host: host.clone(),
+                proxy: now.proxy.clone(),
+                bypass_reason: (now.path == EndpointPath::Direct).then(|| now.why.clone()),
+            })
+            .collect()
     }
 
     /// If a proxy applies to `uri`, returns the destination host and the proxy's URL (without its password).
@@ -118,25 +115,28 @@ impl HttpProxySelector {
     }
 
     fn begin(&self, host: String, proxy: String) -> EndpointPathState {
-        let mut ways = self.paths.lock();
-        let first = || EndpointPathState {
+        let mut paths = self.paths.lock();
+        let state = paths.entry(host).or_insert_with(|| EndpointPathState {
             proxy,
             path: EndpointPath::Proxy,
             change: 0,
             has_worked: false,
             failures: 0,
             why: String::new(),
-        };
-        ways.entry(host).or_insert_with(first).clone()
+        });
+        state.clone()
     }
 
     /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
     /// started. If the path failed, `result` holds the reason.
     fn ended(&self, host: &str, begun: &EndpointPathState, result: Result<(), String>) {
-        let mut ways = self.paths.lock();
-        let Some(now) = ways.get_mut(host).filter(|now| now.change == begun.change) else { return };
+        let mut paths = self.paths.lock();
+        let Some(now) = paths.get_mut(host).filter(|now| now.change == begun.change) else { return };
         match result {
-            Ok(()) => (now.has_worked, now.failures) = (true, 0),
+            Ok(()) => {
+                now.has_worked = true;
+                now.failures = 0;
+            }
             Err(why) => {
                 now.failures += 1;
                 if now.has_worked && now.failures < FAILURES_MAX {
@@ -147,11 +147,19 @@ impl HttpProxySelector {
                     EndpointPath::Direct => (EndpointPath::Proxy, now.why.clone()),
                 };
                 tracing::debug!(host, ?way, why, "the other way to AWS is tried");
-                (now.path, now.why, now.change) = (way, why, now.change + 1);
-                (now.has_worked, now.failures) = (false, 0);
+                now.path = way;
+                now.why = why;
+                now.change += 1;
+                now.has_worked = false;
+                now.failures = 0;
             }
         }
     }
+}
+
+/// Returns true if the environment variable `name`, in upper or lower case, has a value.
+fn is_variable_set(name: &str) -> bool {
+    [name.to_owned(), name.to_lowercase()].iter().any(|n| std::env::var_os(n).is_some_and(|v| !v.is_empty()))
 }
 
 /// An HTTP client that sends each request on the path that `proxy` selects.
@@ -167,6 +175,22 @@ pub(super) struct ProxyAwareClient {
 
 type ConnectorTimeouts = (Option<Duration>, Option<Duration>);
 
+impl ProxyAwareClient {
+    fn proxied_connector(
+        &self,
+        settings: &HttpConnectorSettings,
+        components: &RuntimeComponents,
+    ) -> SharedHttpConnector {
+        let mut builder = Connector::builder()
+            .proxy_config(self.proxy.config.clone())
+            .connector_settings(settings.clone())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_MAX);
+        builder.set_sleep_impl(components.sleep_impl());
+        SharedHttpConnector::new(builder.tls_provider(provider()).build_with_resolver(self.resolver.clone()))
+    }
+}
+
 impl HttpClient for ProxyAwareClient {
     fn http_connector(
         &self,
@@ -174,22 +198,14 @@ impl HttpClient for ProxyAwareClient {
         components: &RuntimeComponents,
     ) -> SharedHttpConnector {
         let timeouts = (settings.connect_timeout(), settings.read_timeout());
-        let build = || {
-            let mut builder = Connector::builder()
-                .proxy_config(self.proxy.config.clone())
-                .connector_settings(settings.clone())
-                .pool_idle_timeout(IDLE_TIMEOUT)
-                .pool_max_idle_per_host(IDLE_MAX);
-            builder.set_sleep_impl(components.sleep_impl());
-            SharedHttpConnector::new(
-                builder.tls_provider(provider()).build_with_resolver(self.resolver.clone()),
-            )
-        };
         let mut connectors = self.connectors.lock();
         SharedHttpConnector::new(ProxyAwareConnector {
             longest: settings.connect_timeout(),
             direct: self.direct.http_connector(settings, components),
-            proxied: connectors.entry(timeouts).or_insert_with(build).clone(),
+            proxied: connectors
+                .entry(timeouts)
+                .or_insert_with(|| self.proxied_connector(settings, components))
+                .clone(),
             proxy: Arc::clone(&self.proxy),
         })
     }

@@ -88,26 +88,28 @@ fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute> {
     let Some(table) = found.route_table_id().and_then(|id| id.parse::<RouteTableId>().ok()) else {
         return Vec::new();
     };
-    let leads_through = |route: &Route| {
-        let endpoint = route.gateway_id().is_some_and(|id| id.starts_with("vpce-"));
-        endpoint || route.transit_gateway_id().is_some()
+    vips.iter().filter_map(|vip| unmanaged_route(found, &table, *vip)).collect()
+}
+
+fn unmanaged_route(found: &RouteTable, table: &RouteTableId, vip: Vip) -> Option<UnmanagedRoute> {
+    // A route made by CreateRoute takes precedence over an advertised one.
+    let created = found.routes().iter().filter(|route| is_created(route));
+    let mut all = created.chain(found.routes()).filter(move |route| leads_to(route, vip));
+    let table = table.clone();
+    let Some(route) = all.next() else {
+        let (range, route) = by_range(found, vip)?;
+        let target = route.network_interface_id()?.to_owned();
+        return Some(UnmanagedRoute { table, vip, destination: range.to_string(), target });
     };
-    let of_vip = |vip: Vip| {
-        // A route made by CreateRoute takes precedence over an advertised one.
-        let created = found.routes().iter().filter(|route| is_created(route));
-        let mut all = created.chain(found.routes()).filter(move |route| leads_to(route, vip));
-        let table = table.clone();
-        let Some(route) = all.next() else {
-            let (range, route) = by_range(found, vip)?;
-            let target = route.network_interface_id()?.to_owned();
-            return Some(UnmanagedRoute { table, vip, destination: range.to_string(), target });
-        };
-        let route = Some(route).filter(|route| !leads_through(route))?;
-        let gateway = route.gateway_id().or(route.nat_gateway_id()).or(route.vpc_peering_connection_id());
-        let target = route.network_interface_id().or(gateway).unwrap_or("an unknown target").to_owned();
-        Some(UnmanagedRoute { table, vip, destination: vip.to_string(), target })
-    };
-    vips.iter().copied().filter_map(of_vip).collect()
+    let route = Some(route).filter(|route| !leads_to_endpoint_or_transit_gateway(route))?;
+    let gateway = route.gateway_id().or(route.nat_gateway_id()).or(route.vpc_peering_connection_id());
+    let target = route.network_interface_id().or(gateway).unwrap_or("an unknown target").to_owned();
+    Some(UnmanagedRoute { table, vip, destination: vip.to_string(), target })
+}
+
+fn leads_to_endpoint_or_transit_gateway(route: &Route) -> bool {
+    let endpoint = route.gateway_id().is_some_and(|id| id.starts_with("vpce-"));
+    endpoint || route.transit_gateway_id().is_some()
 }
 
 /// The longest prefix match for the VIP, which EC2 uses if the VIP has no host route.

@@ -161,7 +161,7 @@ pub(super) fn aws(
 }
 
 /// Checks that the number of routes (listed tables times VIPs) is within vipd's limit. Tables that are selected by tag
-/// are counted in `doctor::ec2` instead, because only EC2 knows how many there are.
+/// are counted in `doctor-service/ec2.rs` instead, because only EC2 knows how many there are.
 pub(super) fn routes(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig, aws: &AwsConfig) {
     let tables = aws.route_tables.len();
     let vips = vip.addresses.len();
@@ -187,15 +187,12 @@ fn route_tables(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> Vec<RouteTabl
 
 /// Checks `aws.table_zones`. Each key must be in `aws.route_tables`, unless tables are also found by a tag.
 fn table_zones(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> BTreeMap<RouteTableId, Option<Name>> {
-    let is_listed = |table: &Spanned<String>| {
-        raw.route_tables.iter().flat_map(|list| list.get_ref()).any(|id| id.get_ref() == table.get_ref())
-    };
     let mut zones = BTreeMap::new();
     for (table, zone) in &raw.table_zones {
         let id = c.parsed::<RouteTableId>("aws.table_zones", table);
         let name = c.parsed::<Name>("aws.table_zones", zone);
         let (Some(id), Some(name)) = (id, name) else { continue };
-        if !is_listed(table) && raw.route_table_tag.is_none() {
+        if !is_listed(raw, table) && raw.route_table_tag.is_none() {
             c.refuse(
                 ConfigMistakeReason::ZoneOfUnlistedTable { table: id.to_string() },
                 vec![(table.span(), "this table")],
@@ -204,6 +201,10 @@ fn table_zones(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> BTreeMap<Route
         zones.insert(id, Some(name).filter(|name| name.as_str() != "none"));
     }
     zones
+}
+
+fn is_listed(raw: &raw::RawAwsConfig, table: &Spanned<String>) -> bool {
+    raw.route_tables.iter().flat_map(|list| list.get_ref()).any(|id| id.get_ref() == table.get_ref())
 }
 
 /// Parses `KEY=VALUE`, splitting at the first equals sign. The key may contain colons (`vipd:cluster`), and the value

@@ -72,19 +72,20 @@ fn election(
         c.refuse(reason, vec![(list.span(), "not [least, most]")]);
         return None;
     };
-    let mut checked = |value: &toml::Spanned<i64>| {
-        let number = u64::try_from(*value.get_ref()).ok();
-        let number = number.filter(|n| (1..=MAX_ELECTION_MS).contains(n));
-        if number.is_none() {
-            // Call `number` only to report the usual range error. Its default does not matter, because the file is
-            // refused.
-            c.number("raft.election_ms", &Some(value.clone()), 0, 1..=MAX_ELECTION_MS);
-        }
-        number
-    };
-    let min = checked(min);
-    let max = checked(max);
+    let min = election_timeout_ms(c, min);
+    let max = election_timeout_ms(c, max);
     Some((min?, max?))
+}
+
+fn election_timeout_ms(c: &mut ConfigChecker, value: &toml::Spanned<i64>) -> Option<u64> {
+    let number = u64::try_from(*value.get_ref()).ok();
+    let number = number.filter(|n| (1..=MAX_ELECTION_MS).contains(n));
+    if number.is_none() {
+        // Call `number` only to report the usual range error. Its default does not matter, because the file is
+        // refused.
+        c.number("raft.election_ms", &Some(value.clone()), 0, 1..=MAX_ELECTION_MS);
+    }
+    number
 }
 
 /// Returns the spans of the timing keys in `[raft]`, for highlighting in an error.

@@ -272,14 +272,15 @@ pub fn reachable_address(text: &str) -> Option<String> {
 /// Returns true if `host` is a valid host name (RFC 1123, section 2.1). A name whose last label is all digits is
 /// rejected as a mistyped IPv4 address.
 fn is_dns_name(host: &str) -> bool {
-    let label = |l: &str| {
-        (1..=63).contains(&l.len())
-            && !l.starts_with('-')
-            && !l.ends_with('-')
-            && l.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
-    };
     let last = host.rsplit('.').next().unwrap_or(host);
-    host.len() <= 253 && host.split('.').all(label) && !last.chars().all(|c| c.is_ascii_digit())
+    host.len() <= 253 && host.split('.').all(is_dns_label) && !last.chars().all(|c| c.is_ascii_digit())
+}
+
+fn is_dns_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+        && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
 }
 
 fn is_usable_url(text: &str) -> bool {

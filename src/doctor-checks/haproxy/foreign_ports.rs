@@ -18,12 +18,14 @@ pub fn foreign_ports(
     if !unread.is_empty() || config.binds().next().is_none() {
         return None;
     }
-    let is_checked = |port: u16| health.tcp.iter().any(|address| address.ends_with(&format!(":{port}")));
-    let is_foreign = |port: &u16| {
-        health.service_ports.contains(port) && !config.may_listen_on(*port) && !is_checked(*port)
-    };
     let listening = network.listeners.iter().map(|socket| socket.address.port());
-    let foreign: BTreeSet<u16> = listening.filter(is_foreign).collect();
+    let foreign: BTreeSet<u16> = listening
+        .filter(|port| {
+            health.service_ports.contains(port)
+                && !config.may_listen_on(*port)
+                && !has_tcp_check(health, *port)
+        })
+        .collect();
     let first = foreign.first()?;
     let ports = NameList::of(&foreign);
     Some(DoctorFinding::new(
@@ -38,4 +40,8 @@ pub fn foreign_ports(
             "check each such port in [health], for example with tcp = [\"127.0.0.1:{first}\"] (health.tcp)"
         ),
     ))
+}
+
+fn has_tcp_check(health: &HealthConfig, port: u16) -> bool {
+    health.tcp.iter().any(|address| address.ends_with(&format!(":{port}")))
 }

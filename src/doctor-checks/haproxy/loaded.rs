@@ -149,7 +149,8 @@ pub fn remedy(doubt: &HaproxyCfgUncertainty) -> String {
             "move HAProxy's files to /etc/haproxy, because vipd's unit hides the home directories".to_owned()
         }
         HaproxyCfgUncertainty::Closed(paths) => {
-            let paths = Vec::from_iter(paths.iter().take(PATHS_MAX).map(String::as_str)).join(" ");
+            let paths: Vec<_> = paths.iter().take(PATHS_MAX).map(String::as_str).collect();
+            let paths = paths.join(" ");
             format!(
                 "let the group haproxy read that, also in the tool that writes it: chgrp haproxy {paths} && chmod g+rX {paths} && \
                  systemctl reload haproxy"

@@ -18,7 +18,7 @@ pub(super) fn lacking<'a>(
     backend: &'a ProxySection,
 ) -> Vec<(&'static str, &'a str)> {
     let leading_there = frontends.iter().filter(|frontend| may_use(frontend, name));
-    let mut frontends = Vec::from_iter(leading_there.map(|frontend| &*frontend.proxy));
+    let mut frontends: Vec<_> = leading_there.map(|frontend| &*frontend.proxy).collect();
     if frontends.is_empty() {
         // The frontend that vipd does not see probably has the same `defaults`.
         frontends.push(backend);

@@ -51,9 +51,8 @@ pub fn lacking_settings(root: &FilesystemRoot, health: &HealthConfig) -> Option<
             lacking.entry(setting).or_default().push(place);
         }
     }
-    let parts = Vec::from_iter(
-        lacking.iter().map(|(setting, names)| format!("{setting} in {}", NameList::of(names))),
-    );
+    let parts: Vec<_> =
+        lacking.iter().map(|(setting, names)| format!("{setting} in {}", NameList::of(names))).collect();
     (!parts.is_empty()).then(|| {
         DoctorFinding::new(
             FindingLevel::Warn,
@@ -122,11 +121,16 @@ impl<'a> WatchedBackend<'a> {
             return Some(server.has_own_check? || self.backend.settings.has_protocol_check?);
         };
         let tracked = self.config.backend(name)?;
-        let is_plain = |server: &BackendServerOptions| {
-            server.has_own_check == Some(false) && server.tracked(name) == Some(None)
-        };
-        Some(tracked.settings.has_protocol_check? || !tracked.servers.iter().all(is_plain))
+        Some(
+            tracked.settings.has_protocol_check?
+                || !tracked.servers.iter().all(|server| is_plain(server, name)),
+        )
     }
+}
+
+/// Returns true if `server` certainly has no check of its own, and tracks no other server.
+fn is_plain(server: &BackendServerOptions, backend: &str) -> bool {
+    server.has_own_check == Some(false) && server.tracked(backend) == Some(None)
 }
 
 fn keeps_http2(frontend: &FrontendSection) -> bool {

@@ -80,14 +80,7 @@ impl CloudInspector for Ec2Client {
         let request = self.own.describe_network_interfaces().filters(of_instance);
         let send = request.customize().interceptor(call.clone()).send();
         let output = self.run(&call, send).await?;
-        let one = |found: &NetworkInterface| {
-            Some(InstanceEni {
-                eni: found.network_interface_id()?.parse().ok()?,
-                mac: found.mac_address()?.to_ascii_lowercase(),
-                source_dest_check: found.source_dest_check()?,
-            })
-        };
-        Ok(output.network_interfaces().iter().filter_map(one).collect())
+        Ok(output.network_interfaces().iter().filter_map(instance_eni).collect())
     }
 
     async fn dry_run_fix(&self, eni: &EniId, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
@@ -154,19 +147,28 @@ impl CloudInspector for Ec2Client {
         let tables = self.tables_of(&interface.vpc, stamp).await?;
         let routes = zones::table_of(&interface.subnet, &tables).into_iter().flat_map(|table| table.routes());
         let mut active = routes.filter(|route| route.state() != Some(&RouteState::Blackhole));
-        let target = |route: &Route| {
-            let targets = [
-                route.gateway_id(),
-                route.nat_gateway_id(),
-                route.transit_gateway_id(),
-                route.network_interface_id(),
-            ];
-            targets.into_iter().flatten().next().unwrap_or("another target").to_owned()
-        };
-        Ok(active.find(|route| route.destination_cidr_block() == Some("0.0.0.0/0")).map(target))
+        Ok(active.find(|route| route.destination_cidr_block() == Some("0.0.0.0/0")).map(route_target))
     }
 
     async fn dry_run_swap(&self, swap: RouteSwap, stamp: Ec2RequestStamp) -> Result<(), CloudError> {
         self.dry_run(swap, stamp).await
     }
+}
+
+fn route_target(route: &Route) -> String {
+    let targets = [
+        route.gateway_id(),
+        route.nat_gateway_id(),
+        route.transit_gateway_id(),
+        route.network_interface_id(),
+    ];
+    targets.into_iter().flatten().next().unwrap_or("another target").to_owned()
+}
+
+fn instance_eni(found: &NetworkInterface) -> Option<InstanceEni> {
+    Some(InstanceEni {
+        eni: found.network_interface_id()?.parse().ok()?,
+        mac: found.mac_address()?.to_ascii_lowercase(),
+        source_dest_check: found.source_dest_check()?,
+    })
 }

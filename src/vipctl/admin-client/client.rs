@@ -350,17 +350,9 @@ async fn reach(target: &AdminEndpoint) -> Result<Result<AdminSession, CliError>,
 
 /// Loads the user's certificate and key, and the CA for verifying members' certificates.
 fn tls(global: &GlobalArguments) -> Result<Arc<TlsCredentials>, CliError> {
-    let lacks = |what: &str| {
-        let cause = format!("https needs {what}");
-        CliError::new(
-            CliErrorKind::Usage,
-            cause,
-            "add --ca FILE --cert FILE --key FILE; vipctl certs issue operator NAME makes a pair",
-        )
-    };
-    let ca = global.ca.clone().ok_or_else(|| lacks("a CA"))?;
+    let ca = global.ca.clone().ok_or_else(|| https_needs("a CA"))?;
     let (Some(cert), Some(key)) = (global.cert.clone(), global.key.clone()) else {
-        return Err(lacks("your certificate and its key"));
+        return Err(https_needs("your certificate and its key"));
     };
     let files = TlsFilePaths { ca, cert, key, crl: None };
     let credentials = TlsCredentials::of_person(files.clone()).map_err(|error| {
@@ -376,15 +368,20 @@ fn tls(global: &GlobalArguments) -> Result<Arc<TlsCredentials>, CliError> {
     Ok(Arc::new(credentials))
 }
 
+fn https_needs(what: &str) -> CliError {
+    let cause = format!("https needs {what}");
+    CliError::new(
+        CliErrorKind::Usage,
+        cause,
+        "add --ca FILE --cert FILE --key FILE; vipctl certs issue operator NAME makes a pair",
+    )
+}
+
 fn target(
     name: &str,
     global: &GlobalArguments,
     shared: &mut Option<Arc<TlsCredentials>>,
 ) -> Result<AdminEndpoint, CliError> {
-    let wrong = |why: &str| {
-        let next = "write http://HOST:PORT, https://HOST:PORT or unix:PATH";
-        CliError::new(CliErrorKind::Usage, format!("endpoint {name}: {why}"), next)
-    };
     let mut later_words = name.split(|c: char| c.is_whitespace() || c == ';').skip(1);
     if later_words.any(|word| ["http://", "https://", "unix:"].iter().any(|scheme| word.starts_with(scheme)))
     {
@@ -397,16 +394,16 @@ fn target(
     }
     let encrypted = name.strip_prefix("https://");
     if encrypted.is_none() && !name.starts_with("http://") && !name.starts_with("unix:") {
-        return Err(wrong("not a URL"));
+        return Err(invalid_endpoint(name, "not a URL"));
     }
     // Give tonic an http:// URL, and do the TLS handshake in `channel`. tonic's own TLS expects a DNS name in the
     // certificate, and members' certificates have none.
     let plain = encrypted.map_or_else(|| name.to_owned(), |rest| format!("http://{rest}"));
-    let endpoint = Endpoint::from_shared(plain).map_err(|error| wrong(&in_full(&error)))?;
+    let endpoint = Endpoint::from_shared(plain).map_err(|error| invalid_endpoint(name, &in_full(&error)))?;
     let mut secure = None;
     if encrypted.is_some() {
         let authority = endpoint.uri().authority().filter(|a| a.port_u16().is_some());
-        let address = authority.ok_or_else(|| wrong("it has no port"))?.to_string();
+        let address = authority.ok_or_else(|| invalid_endpoint(name, "it has no port"))?.to_string();
         let credentials = match shared {
             Some(credentials) => Arc::clone(credentials),
             None => Arc::clone(shared.insert(tls(global)?)),
@@ -414,6 +411,11 @@ fn target(
         secure = Some((credentials, address));
     }
     Ok(AdminEndpoint { name: name.to_owned(), endpoint, secure })
+}
+
+fn invalid_endpoint(name: &str, why: &str) -> CliError {
+    let next = "write http://HOST:PORT, https://HOST:PORT or unix:PATH";
+    CliError::new(CliErrorKind::Usage, format!("endpoint {name}: {why}"), next)
 }
 
 async fn channel(target: &AdminEndpoint) -> Result<Channel, String> {

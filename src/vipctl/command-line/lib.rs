@@ -1,9 +1,9 @@
 //! The command line of vipctl. It parses the arguments, runs the command, and turns its error into an exit code.
 //!
 //! ```text
-//! ctl --+--> operate (status, drain, doctor, ...) --+--> client (which member answers) --+--> cli (errors, output)
-//!       +--> setup (init, apply, install, certs) ---'                                    |
-//!       '--> import (from keepalived) ---------------------------------------------------'
+//! command-line --+--> operate (status, drain, doctor, ...) --+--> admin-client --+--> common (errors, output)
+//!                +--> setup (init, apply, install, certs) ---'                   |
+//!                '--> import (from keepalived) ----------------------------------'
 //! ```
 
 #![warn(unreachable_pub)]

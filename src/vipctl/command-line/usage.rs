@@ -59,21 +59,23 @@ fn command() -> Command {
 /// Returns the layout of `vipctl --help`. clap itself can only list all commands under one heading.
 fn help_template(root: &Command) -> String {
     let heading = root.get_styles().get_header();
-    let literal = root.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
-    let line = |name: &&str| {
-        // clap adds the command `help` only later.
-        let about = root.find_subcommand(name).and_then(Command::get_about);
-        let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
-        format!("  {literal}{name:width$}{literal:#}  {about}\n")
-    };
     let groups = GROUPS.map(|(title, names)| {
-        format!("{heading}{title}:{heading:#}\n{}", String::from_iter(names.iter().map(line)))
+        let lines: String = names.iter().map(|name| help_line(root, name, width)).collect();
+        format!("{heading}{title}:{heading:#}\n{lines}")
     });
     format!(
         "{{about}}\n\n{WHERE_TO_BEGIN}\n\n{{usage-heading}} {{usage}}\n\n{}\n{heading}Options:{heading:#}\n{{options}}{{after-help}}",
         groups.join("\n")
     )
+}
+
+fn help_line(root: &Command, name: &str, width: usize) -> String {
+    let literal = root.get_styles().get_literal();
+    // clap adds the command `help` only later.
+    let about = root.find_subcommand(name).and_then(Command::get_about);
+    let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
+    format!("  {literal}{name:width$}{literal:#}  {about}\n")
 }
 
 /// Returns a hint if the unknown command is the manual's word for a move. clap suggests only similar spellings.
@@ -103,7 +105,8 @@ fn of_given_command() -> Option<StyledStr> {
     let mut command = &mut root;
     let mut matches = &matches;
     while let Some((name, inner)) = matches.subcommand() {
-        (command, matches) = (command.find_subcommand_mut(name)?, inner);
+        command = command.find_subcommand_mut(name)?;
+        matches = inner;
     }
     Some(command.render_usage())
 }

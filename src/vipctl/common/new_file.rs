@@ -15,7 +15,20 @@ pub fn exists(path: &Path) -> CliError {
 
 /// Creates a new file. Fails if `path` already exists.
 pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), CliError> {
-    let failed = |error: std::io::Error| match error.kind() {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
+        .map_err(|error| not_created(path, &error))?;
+    file.write_all(content.as_ref()).and_then(|()| file.sync_all()).map_err(|error| {
+        let _ = std::fs::remove_file(path);
+        not_created(path, &error)
+    })
+}
+
+fn not_created(path: &Path, error: &std::io::Error) -> CliError {
+    match error.kind() {
         ErrorKind::AlreadyExists => exists(path),
         _ => {
             let cause = format!("{} cannot be written: {error}", path.display());
@@ -25,12 +38,7 @@ pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), C
                 "make the directory, and room on its disk, or name another place",
             )
         }
-    };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(failed)?;
-    file.write_all(content.as_ref()).and_then(|()| file.sync_all()).map_err(|error| {
-        let _ = std::fs::remove_file(path);
-        failed(error)
-    })
+    }
 }
 
 /// Atomically creates or replaces the file at `path`. On failure, any existing file is left intact.

@@ -124,15 +124,16 @@ pub const LINE_MAX: usize = 500;
 
 /// Wraps the lines of `page` that are longer than [`LINE_MAX`]. The first word of such a line counts as its lead.
 pub fn wrap_long_lines(page: &str) -> String {
+    page.lines().map(wrap_long_line).collect()
+}
+
+fn wrap_long_line(line: &str) -> String {
     let width = TerminalWidth(Some(LINE_MAX));
-    let wrap = |line: &str| {
-        if width.fits(line) {
-            return format!("{line}\n");
-        }
-        let text = line.trim_start().split_once(' ').map_or(line, |(_, text)| text.trim_start());
-        width.paragraph(line.strip_suffix(text).unwrap_or_default(), text)
-    };
-    page.lines().map(wrap).collect()
+    if width.fits(line) {
+        return format!("{line}\n");
+    }
+    let text = line.trim_start().split_once(' ').map_or(line, |(_, text)| text.trim_start());
+    width.paragraph(line.strip_suffix(text).unwrap_or_default(), text)
 }
 
 /// A column's heading and its alignment.

@@ -109,10 +109,7 @@ pub async fn run(global: &GlobalArguments, arguments: IamPolicyArguments) -> Res
 /// Returns warnings if `policies` may be incomplete. `status` is the local status of the member that generated them.
 fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
     let Some(status) = status else { return String::new() };
-    let matters = |difference: &SettingDifference| {
-        matches!(difference.what, SharedSetting::Tables | SharedSetting::ElasticIps)
-    };
-    let warnings = differences(&status.members).into_iter().filter(matters);
+    let warnings = differences(&status.members).into_iter().filter(affects_policy);
     let mut lines: Vec<String> = warnings
         .map(|difference| format!("warning: the policy may not fit every member: {difference}"))
         .collect();
@@ -129,6 +126,10 @@ fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
         ));
     }
     lines.iter().map(|line| render::clean(line) + "\n").collect()
+}
+
+fn affects_policy(difference: &SettingDifference) -> bool {
+    matches!(difference.what, SharedSetting::Tables | SharedSetting::ElasticIps)
 }
 
 /// Finds and loads the `vipd.toml` for `cluster`. Searches `dir` and its immediate subdirectories.

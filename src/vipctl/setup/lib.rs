@@ -1,4 +1,4 @@
-//! The commands of vipctl that set up or change a cluster. Each module is one command, with its `Arguments` and its `run`.
+//! The commands of vipctl that set up or change a cluster. Each module is one command, with its arguments and its `run`.
 //!
 //! ```text
 //!   the operator's machine                                                       each host

@@ -86,23 +86,19 @@ impl CertificateAuthority {
     pub(crate) fn read(dir: &Path) -> Result<Self, CliError> {
         let certificate = CaCertificate::read(dir)?;
         let key_file = dir.join(CA_KEY);
-        let no_key = |why: String| {
-            let cause = format!("{} is not a usable key: {why}", key_file.display());
-            CliError::new(CliErrorKind::Usage, cause, "put the key of ca.pem there")
-        };
         if key_file.try_exists().is_ok_and(|exists| !exists) {
             let cause = format!("{} is missing, so nothing can be signed", key_file.display());
             let next = "get ca.key from whoever made the CA, and put it there: it is kept out of git";
             return Err(CliError::new(CliErrorKind::Usage, cause, next));
         }
-        let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
-        let key = KeyPair::try_from(&key).map_err(|e| no_key(e.to_string()))?;
+        let key = private_key(&read(&key_file)?).map_err(|e| unusable_key(&key_file, &format!("it {e}")))?;
+        let key = KeyPair::try_from(&key).map_err(|e| unusable_key(&key_file, &e.to_string()))?;
         let described = describe(&certificate.pem).map_err(|e| unfit(dir, &e))?;
         if !described
             .iter()
             .any(|ca| ca.subject == certificate.subject && ca.public_key == key.public_key_raw())
         {
-            return Err(no_key("it belongs to another CA".to_owned()));
+            return Err(unusable_key(&key_file, "it belongs to another CA"));
         }
         // Use the file's first certificate, which is the one that was checked above.
         let cert = certificates(&certificate.pem).map_err(|e| unfit(dir, &e))?.swap_remove(0);
@@ -136,6 +132,11 @@ impl CertificateAuthority {
         let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
         Ok(CertificateWithKey { cert: certificate.pem(), key: key.serialize_pem(), until })
     }
+}
+
+fn unusable_key(key_file: &Path, why: &str) -> CliError {
+    let cause = format!("{} is not a usable key: {why}", key_file.display());
+    CliError::new(CliErrorKind::Usage, cause, "put the key of ca.pem there")
 }
 
 /// Reads a PEM file in the CA's directory.

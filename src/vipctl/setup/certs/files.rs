@@ -106,9 +106,8 @@ pub(crate) fn ignore_secrets(dir: &Path) -> Result<(), CliError> {
 pub(crate) fn add_lines(path: &Path, comment: &str, lines: &[&str]) -> Result<(), CliError> {
     let before = vipd_config::file::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&before);
-    let missing = Vec::from_iter(
-        lines.iter().copied().filter(|wanted| !text.lines().any(|line| line.trim() == *wanted)),
-    );
+    let missing: Vec<&str> =
+        lines.iter().copied().filter(|wanted| !text.lines().any(|line| line.trim() == *wanted)).collect();
     if missing.is_empty() {
         return Ok(());
     }

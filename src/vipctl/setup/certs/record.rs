@@ -97,7 +97,7 @@ impl IssuedCertificate {
 }
 
 pub(crate) fn serial_text(serial: &[u8]) -> String {
-    Vec::from_iter(serial.iter().map(|byte| format!("{byte:02x}"))).join(":")
+    serial.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }
 
 pub(crate) struct IssuanceRecord {
@@ -201,8 +201,8 @@ fn read_lines(path: &Path) -> Result<Vec<IssuedCertificate>, CliError> {
 fn in_files(dir: &Path) -> Vec<IssuedCertificate> {
     let mut paths = Vec::new();
     for dir in [dir.join(ISSUED), dir.to_owned()] {
-        let mut files =
-            Vec::from_iter(dir.read_dir().into_iter().flatten().flatten().map(|file| file.path()));
+        let mut files: Vec<_> =
+            dir.read_dir().into_iter().flatten().flatten().map(|file| file.path()).collect();
         files.sort();
         paths.extend(files.into_iter().filter(|path| path.is_file()));
     }

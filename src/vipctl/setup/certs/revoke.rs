@@ -63,27 +63,32 @@ pub(crate) fn run(arguments: &CertsRevokeArguments, output: OutputFormat) -> Res
         files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
     };
     let all = extend_list(&ca, dir, &leaves)?;
-    let is_overlooked = |one: &&IssuedCertificate| {
-        let is_valid = !one.is_among(&all) && days_left(one.lifetime.until) >= 0;
-        is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
-    };
-    let overlooked: BTreeSet<String> =
-        record.certificates().iter().filter(is_overlooked).filter_map(IssuedCertificate::holder).collect();
+    let overlooked: BTreeSet<String> = record
+        .certificates()
+        .iter()
+        .filter(|one| is_overlooked(one, &leaves, &all))
+        .filter_map(IssuedCertificate::holder)
+        .collect();
     let dir_word = shell_word(&dir.to_string_lossy());
-    let warning = |holder| {
-        format!(
-            "{holder} has other certificates that stay valid: vipctl certs revoke {holder} --dir {dir_word}"
-        )
-    };
     let list = CertsRevokeOutput {
         crl: dir.join(CRL),
         cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
         revoked: leaves.iter().map(|leaf| leaf.identity.clone()).collect(),
         certificates: all.len(),
-        warnings: overlooked.iter().map(warning).collect(),
+        warnings: overlooked.iter().map(|holder| overlooked_warning(holder, &dir_word)).collect(),
     };
     output.print(&list, || summary(&list, &leaves, dir))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn overlooked_warning(holder: &str, dir_word: &str) -> String {
+    format!("{holder} has other certificates that stay valid: vipctl certs revoke {holder} --dir {dir_word}")
+}
+
+/// Returns true if `one` stays valid, although `leaves` has another certificate of its holder.
+fn is_overlooked(one: &IssuedCertificate, leaves: &[IssuedCertificate], all: &[CrlEntry]) -> bool {
+    let is_valid = !one.is_among(all) && days_left(one.lifetime.until) >= 0;
+    is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
 }
 
 /// Signs the list in `dir` again, with `leaves` added. Returns all its entries.
@@ -107,7 +112,7 @@ fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -
     let holders: BTreeSet<&String> = list.revoked.iter().collect();
     let mut lines = Vec::new();
     for who in holders {
-        let own = Vec::from_iter(leaves.iter().filter(|leaf| leaf.identity == *who));
+        let own: Vec<_> = leaves.iter().filter(|leaf| leaf.identity == *who).collect();
         lines.push(format!("revoked {} of {who}", own.len()));
         lines.extend(own.iter().map(|leaf| {
             let from = leaf.lifetime.from.rfc3339();
@@ -143,22 +148,15 @@ fn of_holder(record: &IssuanceRecord, wanted: &str, dir: &Path) -> Result<Vec<Is
     let holders: BTreeSet<String> =
         record.certificates().iter().filter_map(IssuedCertificate::holder).collect();
     let cause = format!("{} has no certificate of {wanted}", dir.display());
-    let next =
-        format!("name the certificate's file, or another holder: {}", Vec::from_iter(holders).join(", "));
+    let holders: Vec<String> = holders.into_iter().collect();
+    let next = format!("name the certificate's file, or another holder: {}", holders.join(", "));
     Err(CliError::new(CliErrorKind::Usage, cause, next))
 }
 
 fn of_file(ca: &CertificateAuthority, file: &Path) -> Result<IssuedCertificate, CliError> {
-    let unfit = |why: String| {
-        let cause = format!("{}: {why}", file.display());
-        CliError::new(
-            CliErrorKind::Usage,
-            cause,
-            "name a role and a name, or the certificate's file as certs issue wrote it",
-        )
-    };
-    let pem = vipd_config::file::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
-    let described = describe(&pem).map_err(|e| unfit(e.to_string()))?;
+    let pem =
+        vipd_config::file::read(file).map_err(|e| unfit_file(file, &format!("it cannot be read: {e}")))?;
+    let described = describe(&pem).map_err(|e| unfit_file(file, &e.to_string()))?;
     let Some(leaf) = described.into_iter().find(|certificate| !certificate.is_ca) else {
         let cause =
             format!("{} is a CA's certificate, which a revocation list cannot revoke", file.display());
@@ -166,12 +164,21 @@ fn of_file(ca: &CertificateAuthority, file: &Path) -> Result<IssuedCertificate, 
         return Err(CliError::new(CliErrorKind::Usage, cause, next));
     };
     if leaf.issuer != ca.certificate.subject {
-        return Err(unfit(format!(
-            "it was issued by {}, not by the CA {}",
-            leaf.issuer, ca.certificate.subject
-        )));
+        return Err(unfit_file(
+            file,
+            &format!("it was issued by {}, not by the CA {}", leaf.issuer, ca.certificate.subject),
+        ));
     }
     Ok(IssuedCertificate::of(&leaf))
+}
+
+fn unfit_file(file: &Path, why: &str) -> CliError {
+    let cause = format!("{}: {why}", file.display());
+    CliError::new(
+        CliErrorKind::Usage,
+        cause,
+        "name a role and a name, or the certificate's file as certs issue wrote it",
+    )
 }
 
 fn entry(one: CrlEntry) -> RevokedCertParams {

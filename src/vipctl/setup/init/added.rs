@@ -29,7 +29,8 @@ pub(super) fn read(dir: &Path, setup: &ClusterSetup) -> AwsProvisioningState {
     let text = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
     let id = script::id(setup).to_string();
     // A merge of two copies leaves two lines, and then neither counts.
-    match Vec::from_iter(text.lines().filter(|line| is_state(line)))[..] {
+    let states: Vec<&str> = text.lines().filter(|line| is_state(line)).collect();
+    match states[..] {
         [line] if line.strip_prefix(PRUNED) == Some(&id) => AwsProvisioningState::Exact,
         [line] if line.strip_prefix(PREPARED) == Some(&id) => AwsProvisioningState::Unpruned,
         _ => AwsProvisioningState::Unprepared,
@@ -55,7 +56,7 @@ pub(super) fn update(
     let old = vipd_config::file::read_to_string(dir.join(FILE)).unwrap_or_default();
     let keeps_state = provided.is_none() && read(dir, setup) != AwsProvisioningState::Unprepared;
     let kept = old.lines().filter(|line| keeps_state || !is_state(line));
-    let mut text = String::from_iter(kept.flat_map(|line| [line, "\n"]));
+    let mut text: String = kept.flat_map(|line| [line, "\n"]).collect();
     let id = script::id(setup);
     if provided.is_some_and(|provided| script::id(provided) == id) {
         text += &format!("{PRUNED}{id}\n");

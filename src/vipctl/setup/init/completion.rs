@@ -39,13 +39,9 @@ impl ClusterSetup {
         arguments: &InitArguments,
         file: Option<&ClusterDescriptionFile>,
     ) -> Result<CompletedSetup, CliError> {
-        let locate = |fault: ClusterDescriptionError| match file {
-            Some(file) => file.locate(fault),
-            None => fault.into_error(),
-        };
         self.take_options(arguments);
         let new = self.take_hosts(arguments)?;
-        check_size(self.blueprint.hosts.len() + new.len()).map_err(locate)?;
+        check_size(self.blueprint.hosts.len() + new.len()).map_err(|fault| locate(fault, file))?;
         self.forget_stale_homes();
         let is_complete =
             new.is_empty() && !self.has_news_for_aws(last, arguments) && self.missing().is_none();
@@ -62,7 +58,7 @@ impl ClusterSetup {
             warnings.extend(elastic::check(&self.blueprint, vpc)?);
             warnings.extend(zonal::find_homes(&mut self, vpc));
         }
-        self.check().map_err(locate)?;
+        self.check().map_err(|fault| locate(fault, file))?;
         warnings.extend(self.settings_of_one_host());
         warnings.extend(elastic::closed_ports(&self));
         warnings.extend(self.new_vips(last).filter(|vip| is_public(vip.ip())).map(|vip| {
@@ -139,10 +135,7 @@ impl ClusterSetup {
     fn has_news_for_aws(&self, last: Option<&Self>, arguments: &InitArguments) -> bool {
         let Some(Self { blueprint: old, vpc, region, .. }) = last else { return true };
         let blueprint = &self.blueprint;
-        let is_known = |host: &BlueprintHost| {
-            old.hosts.iter().any(|old| (old.address, old.is_witness) == (host.address, host.is_witness))
-        };
-        let are_all_known = blueprint.hosts.iter().all(is_known)
+        let are_all_known = blueprint.hosts.iter().all(|host| has_host_in_same_role(old, host))
             && blueprint.vips.iter().all(|vip| old.vips.contains(vip))
             && blueprint.route_tables.iter().all(|table| old.route_tables.contains(table))
             && blueprint.elastic_ips.iter().all(|ip| old.elastic_ips.contains(ip))
@@ -231,8 +224,9 @@ impl ClusterSetup {
     }
 
     fn take_from(&mut self, vpc: &DiscoveredVpc, last: Option<&Self>) -> Result<(), CliError> {
-        (self.vpc, self.region, self.account) =
-            (Some(vpc.id.clone()), vpc.region.clone(), vpc.account.clone());
+        self.vpc = Some(vpc.id.clone());
+        self.region.clone_from(&vpc.region);
+        self.account.clone_from(&vpc.account);
         self.host_account = vpc.host_account.clone().filter(|own| Some(own) != vpc.account.as_ref());
         if !self.has_overlay() {
             return Ok(());
@@ -255,10 +249,8 @@ impl ClusterSetup {
             self.blueprint.vips.extend(PROPOSALS.iter().filter_map(|vip| vip.parse().ok()).find(is_free));
         }
         if self.clients.is_empty() {
-            let has_vip = |net: &&IpNet| {
-                self.blueprint.vips.iter().any(|vip| vip.ip().is_ipv4() == net.addr().is_ipv4())
-            };
-            self.clients = vpc.cidrs.iter().filter(has_vip).copied().map(Cidr).collect();
+            self.clients =
+                vpc.cidrs.iter().filter(|net| self.has_vip_in_family_of(net)).copied().map(Cidr).collect();
         }
         for vip in &self.blueprint.vips {
             if let Some(cidr) = vpc.cidrs.iter().find(|cidr| cidr.contains(&vip.ip())) {
@@ -274,6 +266,10 @@ impl ClusterSetup {
             }
         }
         Ok(())
+    }
+
+    fn has_vip_in_family_of(&self, net: &IpNet) -> bool {
+        self.blueprint.vips.iter().any(|vip| vip.ip().is_ipv4() == net.addr().is_ipv4())
     }
 
     fn warnings_about(&self, vpc: &DiscoveredVpc, last: Option<&Self>) -> Vec<String> {
@@ -339,11 +335,7 @@ impl ClusterSetup {
         }
         let configs = self.blueprint.hosts.iter().map(|host| self.configuration(host));
         let configs = configs.collect::<Result<Vec<_>, _>>()?;
-        let essence = |config: &Config| {
-            let vip = &config.vip;
-            (vip.addresses.clone(), vip.routing, config.iam_policies(&ArnComponents::default()))
-        };
-        if configs.array_windows().any(|[one, next]| essence(one) != essence(next)) {
+        if configs.array_windows().any(|[one, next]| differ_in_shared_settings(one, next)) {
             let index =
                 self.blueprint.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
             return Err(ClusterDescriptionError::new(
@@ -362,15 +354,14 @@ impl ClusterSetup {
             .blueprint
             .check(name)
             .map_err(|error| ClusterDescriptionError::of_configuration(name, &error))?;
-        let is_others =
-            |ip: IpAddr| self.blueprint.hosts.iter().any(|other| other.name != *name && other.address == ip);
         let listeners = [
             ("peer.listen", Some(config.peer_listen)),
             ("admin.listen", config.admin_listen),
             ("metrics.listen", config.metrics_listen),
         ];
         for (key, address) in listeners {
-            if let Some(address) = address.filter(|address| is_others(address.ip())) {
+            if let Some(address) = address.filter(|address| self.belongs_to_another_host(address.ip(), name))
+            {
                 let why = format!("{name} would listen on {address}, which is another host's address");
                 let fault = ClusterDescriptionError::new(key, why, "delete that line, or write 0.0.0.0");
                 return Err(ClusterDescriptionError { member: Some(name.clone()), ..fault });
@@ -379,24 +370,53 @@ impl ClusterSetup {
         Ok(config)
     }
 
+    fn belongs_to_another_host(&self, ip: IpAddr, name: &Name) -> bool {
+        self.blueprint.hosts.iter().any(|other| other.name != *name && other.address == ip)
+    }
+
     /// Warns of settings that every member gets, although they can be right for only one host.
     fn settings_of_one_host(&self) -> Vec<String> {
-        let ClusterBlueprint { hosts, settings, .. } = &self.blueprint;
-        let names_host = |key: &&str| {
-            let value = settings.get(key).map_or_default(toml_value);
-            let mut addresses =
-                value.split(|c: char| !c.is_ascii_digit() && c != '.').filter_map(|word| word.parse().ok());
-            addresses.any(|address: Ipv4Addr| hosts.iter().any(|host| host.address == address))
-        };
-        let checks = ["health.http", "health.tcp"].into_iter().filter(names_host).map(|key| {
-            format!("{key} has one member's address, so every member would check that host: write 127.0.0.1")
-        });
+        let settings = &self.blueprint.settings;
+        let checks = ["health.http", "health.tcp"]
+            .into_iter()
+            .filter(|key| self.setting_names_a_host(key))
+            .map(|key| {
+                format!(
+                    "{key} has one member's address, so every member would check that host: write 127.0.0.1"
+                )
+            });
         let of_one_host =
             ["aws.eni", "aws.private_ips"].into_iter().filter(|key| settings.get(key).is_some());
         let interfaces = of_one_host.map(|key| {
             format!("every member would get the same {key}: delete it, or write only.{key} into each member's entry")
         });
         checks.chain(interfaces).collect()
+    }
+
+    fn setting_names_a_host(&self, key: &str) -> bool {
+        let ClusterBlueprint { hosts, settings, .. } = &self.blueprint;
+        let value = settings.get(key).map_or_default(toml_value);
+        let mut addresses =
+            value.split(|c: char| !c.is_ascii_digit() && c != '.').filter_map(|word| word.parse().ok());
+        addresses.any(|address: Ipv4Addr| hosts.iter().any(|host| host.address == address))
+    }
+}
+
+fn differ_in_shared_settings(one: &Config, other: &Config) -> bool {
+    let arn = ArnComponents::default();
+    one.vip.addresses != other.vip.addresses
+        || one.vip.routing != other.vip.routing
+        || one.iam_policies(&arn) != other.iam_policies(&arn)
+}
+
+fn has_host_in_same_role(blueprint: &ClusterBlueprint, host: &BlueprintHost) -> bool {
+    blueprint.hosts.iter().any(|known| (known.address, known.is_witness) == (host.address, host.is_witness))
+}
+
+fn locate(fault: ClusterDescriptionError, file: Option<&ClusterDescriptionFile>) -> CliError {
+    match file {
+        Some(file) => file.locate(fault),
+        None => fault.into_error(),
     }
 }
 

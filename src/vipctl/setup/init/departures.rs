@@ -84,23 +84,13 @@ impl HostDepartures {
 /// the real members, because `init` does not know whether the last run has reached the hosts.
 pub(super) fn check(dir: &Path, history: &InitHistory, new: &ClusterBlueprint) -> Result<(), CliError> {
     let Some(old) = history.last.as_ref().map(|last| &last.setup.blueprint) else { return Ok(()) };
-    let refuse = |cause: String, next: String| {
-        let otherwise = "If the hosts already run as group.toml says, or have never formed a cluster, delete state/ and any setup.json";
-        Err(CliError::new(CliErrorKind::Refused, cause, format!("{next}. {otherwise}")))
-    };
     // Several runs of `init` may come before one `apply.sh`, so a host has to be known to AWS too.
     let prepared = added::hosts(dir);
-    let stays = |host: &BlueprintHost| {
-        !host.is_witness
-            && old.hosts.iter().any(|old| old.address == host.address)
-            && (prepared.is_empty() || prepared.contains(&host.address))
-    };
-    if !new.hosts.iter().any(stays) {
+    if !new.hosts.iter().any(|host| stays_with_haproxy(host, old, &prepared)) {
         return refuse(
             "no host with HAProxy stays, and new hosts can join only through a member that they list"
                 .to_owned(),
-            "keep one of the present entries in group.toml, run apply.sh, and replace that host afterwards"
-                .to_owned(),
+            "keep one of the present entries in group.toml, run apply.sh, and replace that host afterwards",
         );
     }
     if !history.has_begun {
@@ -112,7 +102,7 @@ pub(super) fn check(dir: &Path, history: &InitHistory, new: &ClusterBlueprint) -
             format!(
                 "the peer port cannot change, because the cluster has stored each member with port {port}"
             ),
-            format!("write port {port} in [[members]] again, or set up a new cluster"),
+            &format!("write port {port} in [[members]] again, or set up a new cluster"),
         );
     }
     for BlueprintHost { name, address, .. } in &old.hosts {
@@ -122,9 +112,20 @@ pub(super) fn check(dir: &Path, history: &InitHistory, new: &ClusterBlueprint) -
                     "{} cannot join at {address}, because the cluster knows that host as {name}",
                     heir.name
                 ),
-                format!("keep the name {name} for that address, or give {} another address", heir.name),
+                &format!("keep the name {name} for that address, or give {} another address", heir.name),
             );
         }
     }
     Ok(())
+}
+
+fn refuse(cause: String, next: &str) -> Result<(), CliError> {
+    let otherwise = "If the hosts already run as group.toml says, or have never formed a cluster, delete state/ and any setup.json";
+    Err(CliError::new(CliErrorKind::Refused, cause, format!("{next}. {otherwise}")))
+}
+
+fn stays_with_haproxy(host: &BlueprintHost, old: &ClusterBlueprint, prepared: &[Ipv4Addr]) -> bool {
+    !host.is_witness
+        && old.hosts.iter().any(|old| old.address == host.address)
+        && (prepared.is_empty() || prepared.contains(&host.address))
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
-use vipd_config::bundle::{BlueprintHost, PEER_PORT};
+use vipd_config::bundle::{BlueprintHost, ClusterBlueprint, PEER_PORT};
 use vipd_config::{
     ConfigDocument, ConfigError, ConfigKeyChange, ConfigMistake, ConfigMistakeReason, TomlSource, misplaced,
     toml_value,
@@ -42,26 +42,17 @@ pub(super) struct ClusterDescriptionFile {
 impl ClusterDescriptionFile {
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, CliError> {
         let path = dir.join(FILE);
-        let unreadable = |why: &str| {
-            CliError::new(
-                CliErrorKind::Usage,
-                format!("{}: {why}", path.display()),
-                "make the file readable, or correct it",
-            )
-        };
         let bytes = match vipd_config::file::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| unreadable(&error.to_string()))?,
+            read => read.map_err(|error| unreadable(&path, &error.to_string()))?,
         };
         let origin = path.display().to_string();
-        let refused = |error: ConfigError| {
-            let next = error.mistakes().first().map_or("correct the file", ConfigMistake::next_step);
-            CliError::new(CliErrorKind::Usage, error.to_string(), next.replace("FILE", &shell_word(&origin)))
-        };
-        let source = TomlSource::decode(&bytes, &origin).map_err(refused)?;
-        let document = ConfigDocument::parse(&bytes, &origin).map_err(refused)?;
-        let text =
-            source.text().parse().map_err(|error: toml_edit::TomlError| unreadable(error.message()))?;
+        let source = TomlSource::decode(&bytes, &origin).map_err(|error| invalid(&origin, &error))?;
+        let document = ConfigDocument::parse(&bytes, &origin).map_err(|error| invalid(&origin, &error))?;
+        let text = source
+            .text()
+            .parse()
+            .map_err(|error: toml_edit::TomlError| unreadable(&path, error.message()))?;
         Ok(Some(Self { path, source, text, document }))
     }
 
@@ -74,12 +65,6 @@ impl ClusterDescriptionFile {
         let setup = parse(self.document.clone(), known).map_err(|fault| self.locate(fault))?;
         // Report a mistyped key now. Otherwise the intended key would appear to be unset, and would get a default
         // value.
-        let is_typo = |mistake: &ConfigMistake| {
-            matches!(
-                mistake.reason(),
-                ConfigMistakeReason::UnknownKey { .. } | ConfigMistakeReason::WrongType { .. }
-            )
-        };
         for BlueprintHost { name, .. } in &setup.blueprint.hosts {
             if let Some(error) =
                 setup.blueprint.check(name).err().filter(|error| error.mistakes().iter().any(is_typo))
@@ -93,11 +78,10 @@ impl ClusterDescriptionFile {
     /// Returns the error for `fault`, with the line and the key of this file.
     pub(super) fn locate(&self, fault: ClusterDescriptionError) -> CliError {
         let members = elements(self.document.get("members"));
-        let has_name = |entry: &Value| {
+        let index = members.iter().position(|entry: &Value| {
             entry.get("name").and_then(Value::as_str) == fault.member.as_ref().map(Name::as_str)
-        };
-        let only =
-            members.iter().position(has_name).map(|index| format!("members.{index}.only.{}", fault.key));
+        });
+        let only = index.map(|index| format!("members.{index}.only.{}", fault.key));
         // If the key itself is missing, point at its table.
         let outwards = std::iter::successors(Some(fault.key.as_str()), |key| Some(key.rsplit_once('.')?.0));
         let position = only.as_deref().into_iter().chain(outwards).find_map(|key| self.source.position(key));
@@ -116,6 +100,23 @@ impl ClusterDescriptionFile {
     }
 }
 
+fn is_typo(mistake: &ConfigMistake) -> bool {
+    matches!(mistake.reason(), ConfigMistakeReason::UnknownKey { .. } | ConfigMistakeReason::WrongType { .. })
+}
+
+fn unreadable(path: &Path, why: &str) -> CliError {
+    CliError::new(
+        CliErrorKind::Usage,
+        format!("{}: {why}", path.display()),
+        "make the file readable, or correct it",
+    )
+}
+
+fn invalid(origin: &str, error: &ConfigError) -> CliError {
+    let next = error.mistakes().first().map_or("correct the file", ConfigMistake::next_step);
+    CliError::new(CliErrorKind::Usage, error.to_string(), next.replace("FILE", &shell_word(origin)))
+}
+
 /// Returns the text of a new `group.toml`.
 pub(super) fn text(setup: &ClusterSetup) -> String {
     format!("{HEADER}\n{}", document(setup))
@@ -129,16 +130,10 @@ pub(super) fn changes(old: &ClusterSetup, new: &ClusterSetup) -> Vec<ConfigKeyCh
 /// Converts `setup` to the keys and values of `group.toml`.
 fn document(setup: &ClusterSetup) -> ConfigDocument {
     let blueprint = &setup.blueprint;
-    let entry = |host: &BlueprintHost| {
-        let mut entry = blueprint.entry(host);
-        if !host.only.is_empty() {
-            entry.set("only", host.only.0.clone());
-        }
-        entry.0
-    };
     let mut document = blueprint.shared();
     document.set("cluster", blueprint.cluster.as_str());
-    document.set("members", blueprint.hosts.iter().map(entry).collect::<Vec<_>>());
+    document
+        .set("members", blueprint.hosts.iter().map(|host| member_entry(blueprint, host)).collect::<Vec<_>>());
     if !setup.ports.is_empty() {
         document.set("setup.ports", setup.ports.clone());
     }
@@ -158,6 +153,14 @@ fn document(setup: &ClusterSetup) -> ConfigDocument {
         }
     }
     document
+}
+
+fn member_entry(blueprint: &ClusterBlueprint, host: &BlueprintHost) -> Map<String, Value> {
+    let mut entry = blueprint.entry(host);
+    if !host.only.is_empty() {
+        entry.set("only", host.only.0.clone());
+    }
+    entry.0
 }
 
 fn parse(document: ConfigDocument, known: &ClusterSetup) -> Result<ClusterSetup, ClusterDescriptionError> {
@@ -192,8 +195,8 @@ fn parse(document: ConfigDocument, known: &ClusterSetup) -> Result<ClusterSetup,
             "write the port of the first member",
         ));
     }
-    (blueprint.hosts, blueprint.peer_port) =
-        (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
+    blueprint.hosts = hosts;
+    blueprint.peer_port = ports.first().copied().filter(|port| *port != PEER_PORT);
     let example = r#"["192.168.77.10/32"]"#;
     let vips = rest.take::<Vec<String>>("vip.addresses", example)?;
     let vips = vips
@@ -238,10 +241,9 @@ fn host((index, document): (usize, ConfigDocument)) -> Result<(BlueprintHost, u1
     let mut entry = UnreadTomlKeys { document, prefix: format!("members.{index}.") };
     let name = entry.take::<Option<Name>>("name", NAME)?;
     let name = name.ok_or_else(|| entry.fault("name", "this member has none", NAME))?;
-    let parse = |text: &str| {
+    let peer = entry.checked("peer", PEER, |text: &str| {
         text.parse::<SocketAddrV4>().map_err(|_| format!("{name} needs its private IPv4 address and a port"))
-    };
-    let peer = entry.checked("peer", PEER, parse)?;
+    })?;
     let peer = peer.ok_or_else(|| entry.fault("peer", &format!("{name} has none"), PEER))?;
     let is_witness = entry.take("witness", "true")?;
     let only = entry.take("only", r#"{ aws.eni = "eni-0a1b2c3d" }"#)?;

@@ -44,34 +44,29 @@ impl ClusterDirectory {
     /// Fails if an edit, a revocation or a pull has changed the directory since the last `init`.
     pub(crate) fn open(dir: &Path) -> Result<Self, CliError> {
         let init = format!("run vipctl init --dir {}", shell_word(&dir.to_string_lossy()));
-        let changed = |file: &str| {
-            let cause =
-                format!("{} does not match the last complete run of vipctl init", dir.join(file).display());
-            CliError::new(CliErrorKind::Usage, cause, &init)
-        };
         let Some(run) = InitRunRecord::read(dir)? else {
             let cause = format!("{} is not a directory of vipctl init", dir.display());
             return Err(CliError::new(CliErrorKind::Usage, cause, format!("name one with --dir, or {init}")));
         };
         let listed = ClusterDescriptionFile::read(dir)?.map(|file| file.setup(&run.setup)).transpose()?;
         if listed.is_none_or(|listed| !description::changes(&run.setup, &listed).is_empty()) {
-            return Err(changed(description::FILE));
+            return Err(changed(dir, description::FILE, &init));
         }
         if run.departures.is_none() || !script::is_written(dir, &run.setup) {
-            return Err(changed(AWS_SCRIPT));
+            return Err(changed(dir, AWS_SCRIPT, &init));
         }
         let ca = files::pem(dir, CA_CERT)?;
         let crl = files::pem(dir, CRL)?;
         let pki = ClusterPki::open(dir, &run.setup.blueprint.cluster)?;
         let mut bundles = BTreeMap::new();
         for name in run.setup.blueprint.hosts.iter().map(|host| &host.name) {
-            let is_current = |bundle: &InstallBundle| {
+            let bundle = read_bundle(dir, name).filter(|bundle: &InstallBundle| {
                 (&bundle.blueprint, &bundle.ca, &bundle.crl) == (&run.setup.blueprint, &ca, &crl)
                     && bundle.revisions == revisions::read(dir)
                     && bundle.key.is_some() == keys::latest_from_bundle(&pki, name).is_some()
-            };
-            let bundle = read_bundle(dir, name).filter(is_current);
-            bundles.insert(name.clone(), bundle.ok_or_else(|| changed(&format!("{name}.bundle")))?);
+            });
+            bundles
+                .insert(name.clone(), bundle.ok_or_else(|| changed(dir, &format!("{name}.bundle"), &init))?);
         }
         Ok(Self { path: dir.to_owned(), run, pki, bundles })
     }
@@ -99,12 +94,9 @@ impl ClusterDirectory {
 
     /// Returns the departures of an unfinished change. An older one's address may belong to another instance by now.
     pub(crate) fn recent_departures(&self) -> Vec<HostDeparture> {
-        let has = |blueprint: &ClusterBlueprint, address| {
-            blueprint.hosts.iter().any(|host| host.address == address)
-        };
         let mut recent = BTreeMap::new();
-        for departure in self.departures().iter().filter(|one| !has(self.blueprint(), one.address)) {
-            if self.earlier().iter().any(|setup| has(&setup.blueprint, departure.address)) {
+        for departure in self.departures().iter().filter(|one| !has_host_at(self.blueprint(), one.address)) {
+            if self.earlier().iter().any(|setup| has_host_at(&setup.blueprint, departure.address)) {
                 recent.insert(departure.address, departure.clone());
             }
         }
@@ -147,7 +139,8 @@ impl ClusterDirectory {
     pub(crate) fn renew(&mut self, name: &Name) -> Result<(), CliError> {
         let pair = self.pki.issue(AccessRole::Member, name, &format!("{name} needs a key"))?;
         if let Some(bundle) = self.bundles.get_mut(name) {
-            (bundle.cert, bundle.key) = (Some(pair.cert), Some(pair.key));
+            bundle.cert = Some(pair.cert);
+            bundle.key = Some(pair.key);
             bundle.joining_crl = self.pki.joining_list()?;
             files::write_bundle(&self.path, bundle)?;
         }
@@ -180,6 +173,15 @@ impl ClusterDirectory {
     pub(crate) fn init_command(&self) -> String {
         format!("vipctl init --dir {}", shell_word(&self.path.to_string_lossy()))
     }
+}
+
+fn changed(dir: &Path, file: &str, next: &str) -> CliError {
+    let cause = format!("{} does not match the last complete run of vipctl init", dir.join(file).display());
+    CliError::new(CliErrorKind::Usage, cause, next)
+}
+
+fn has_host_at(blueprint: &ClusterBlueprint, address: Ipv4Addr) -> bool {
+    blueprint.hosts.iter().any(|host| host.address == address)
 }
 
 /// Returns the cluster's directory: `named`, or by default a directory named after the cluster. If the default directory is

@@ -133,9 +133,7 @@ struct Ec2TableAssociation {
 pub(super) fn address_of(instance: &str, cli: &AwsCli) -> Result<Ipv4Addr, CliError> {
     let filter = format!("Name=attachment.instance-id,Values={instance}");
     let interfaces: Vec<Ec2Interface> = describe(cli, "network-interfaces", &[filter], "NetworkInterfaces")?;
-    let is_primary =
-        |to: &EniAttachment| to.instance_id.as_deref() == Some(instance) && to.device_index == Some(0);
-    let primary = interfaces.iter().find(|interface| interface.attachment.as_ref().is_some_and(is_primary));
+    let primary = interfaces.iter().find(|interface| interface.is_primary_of(instance));
     primary.and_then(|interface| interface.private_ip_address).ok_or_else(|| {
         CliError::new(
             CliErrorKind::Usage,
@@ -154,17 +152,25 @@ pub(super) struct HostLookup {
     pub may_be_gone: bool,
 }
 
+impl HostLookup {
+    fn is_gone(&self, interfaces: &[Ec2Interface]) -> bool {
+        let exists = interfaces.iter().any(|one| one.has_primary(self.address));
+        // If no host exists, the region or the account is probably wrong.
+        self.may_be_gone && !exists && !interfaces.is_empty()
+    }
+}
+
 /// Finds the VPC of these hosts.
 pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Result<DiscoveredVpc, CliError> {
     let addresses: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
     let interfaces: Vec<Ec2Interface> = describe(cli, "network-interfaces", &filters, "NetworkInterfaces")?;
-    let exists = |host: &HostLookup| interfaces.iter().any(|one| one.has_primary(host.address));
-    // If no host exists, the region or the account is probably wrong.
-    let is_gone = |host: &HostLookup| host.may_be_gone && !exists(host) && !interfaces.is_empty();
-    let proxies: Vec<Ipv4Addr> =
-        hosts.iter().filter(|host| !host.is_witness && !is_gone(host)).map(|host| host.address).collect();
+    let proxies: Vec<Ipv4Addr> = hosts
+        .iter()
+        .filter(|host| !host.is_witness && !host.is_gone(&interfaces))
+        .map(|host| host.address)
+        .collect();
     let id = common_vpc(&proxies, &interfaces)?.to_owned();
     let tables: Vec<Ec2RouteTable> =
         describe(cli, "route-tables", &[format!("Name=vpc-id,Values={id}")], "RouteTables")?;
@@ -177,11 +183,7 @@ pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Res
         .collect();
     let routes = || tables.iter().flat_map(|table| &table.routes);
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
-    // Skip route tables that are associated only with a gateway. Such tables do not accept a destination outside the
-    // VPC, so they cannot hold a VIP's route.
-    let is_used = |table: &&Ec2RouteTable| {
-        table.associations.iter().any(|association| association.gateway_id.is_none())
-    };
+    let cidrs: BTreeSet<IpNet> = local.filter_map(Ec2Route::destination).collect();
     let region = zones.values().find_map(|zone| Some(region_of_zone(zone)?.to_owned()));
     let cli = AwsCli { region: region.or_else(|| cli.region.clone()), ..cli.clone() };
     Ok(DiscoveredVpc {
@@ -190,8 +192,12 @@ pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Res
         cli,
         account: tables.iter().find_map(|table| table.owner_id.clone()),
         host_account: of_proxy.and_then(|interface| interface.owner_id.clone()),
-        route_tables: tables.iter().filter(is_used).map(|table| table.route_table_id.clone()).collect(),
-        cidrs: Vec::from_iter(local.filter_map(Ec2Route::destination).collect::<BTreeSet<_>>()),
+        route_tables: tables
+            .iter()
+            .filter(|table| table.is_used())
+            .map(|table| table.route_table_id.clone())
+            .collect(),
+        cidrs: cidrs.into_iter().collect(),
         routed: routes().filter_map(Ec2Route::destination).filter(|net| net.prefix_len() > 1).collect(),
         interfaces,
         zones,
@@ -232,13 +238,13 @@ impl DiscoveredVpc {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let filter = format!("Name=group-id,Values={}", Vec::from_iter(ids).join(","));
+        let filter = format!("Name=group-id,Values={}", ids.into_iter().collect::<Vec<_>>().join(","));
         describe(&self.cli, "security-groups", &[filter], "SecurityGroups")
     }
 
     /// Reads all interfaces that have one of these security groups, also those of other instances than the hosts.
     pub(super) fn interfaces_in(&self, groups: &BTreeSet<&str>) -> Result<Vec<Ec2Interface>, CliError> {
-        let filter = format!("Name=group-id,Values={}", Vec::from_iter(groups.iter().copied()).join(","));
+        let filter = format!("Name=group-id,Values={}", groups.iter().copied().collect::<Vec<_>>().join(","));
         let list = |words: &[String]| describe(&self.cli, "network-interfaces", words, "NetworkInterfaces");
         match list(&[filter.clone(), INCLUDE_MANAGED.to_owned()]) {
             Err(error) if error.cause.contains(INCLUDE_MANAGED) => list(&[filter]),
@@ -262,10 +268,9 @@ impl DiscoveredVpc {
         let main = self.tables.iter().find(|table| table.associations.iter().any(|one| one.main));
         let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
         for Subnet { subnet_id, availability_zone, .. } in self.subnets()? {
-            let names_it = |table: &&Ec2RouteTable| {
-                table.associations.iter().any(|one| one.subnet_id.as_ref() == Some(&subnet_id))
-            };
-            if let Some(table) = self.tables.iter().find(names_it).or(main) {
+            if let Some(table) =
+                self.tables.iter().find(|table| table.is_associated_with(&subnet_id)).or(main)
+            {
                 zones.entry(table.route_table_id.clone()).or_default().insert(availability_zone);
             }
         }
@@ -310,6 +315,12 @@ impl Ec2Interface {
         self.private_ip_address == Some(address)
     }
 
+    fn is_primary_of(&self, instance: &str) -> bool {
+        self.attachment
+            .as_ref()
+            .is_some_and(|to| to.instance_id.as_deref() == Some(instance) && to.device_index == Some(0))
+    }
+
     pub(super) fn has_public_ipv4(&self) -> bool {
         self.association.is_some()
             || self.private_ip_addresses.iter().any(|address| address.association.is_some())
@@ -317,6 +328,18 @@ impl Ec2Interface {
 
     pub(super) fn has_ipv6(&self) -> bool {
         !self.ipv6_addresses.is_empty()
+    }
+}
+
+impl Ec2RouteTable {
+    /// A table that is associated only with a gateway does not count. It accepts no destination outside the VPC, so it
+    /// cannot hold a VIP's route.
+    fn is_used(&self) -> bool {
+        self.associations.iter().any(|association| association.gateway_id.is_none())
+    }
+
+    fn is_associated_with(&self, subnet_id: &str) -> bool {
+        self.associations.iter().any(|one| one.subnet_id.as_deref() == Some(subnet_id))
     }
 }
 
@@ -332,18 +355,20 @@ fn describe<T: DeserializeOwned>(
     filters: &[String],
     query: &str,
 ) -> Result<T, CliError> {
-    let failed = |why: String| {
-        let next = "install the AWS CLI, log in, and check --profile and --region. Or name everything yourself: --offline, with --vip and --route-table or with --elastic-ip";
-        CliError::new(CliErrorKind::Failed, format!("aws ec2 describe-{what} failed: {}", why.trim()), next)
-    };
     let mut aws = Command::new("aws");
     aws.args(["ec2", &format!("describe-{what}"), "--output", "json", "--query", query, "--filters"])
         .args(filters);
     aws.args(cli.options());
-    let output = aws.stdin(Stdio::inherit()).output().map_err(|error| failed(error.to_string()))?;
+    let output =
+        aws.stdin(Stdio::inherit()).output().map_err(|error| describe_failed(what, &error.to_string()))?;
     if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy_owned(output.stderr)));
+        return Err(describe_failed(what, &String::from_utf8_lossy(&output.stderr)));
     }
     serde_json::from_slice(&output.stdout)
-        .map_err(|error| failed(format!("its answer is not understood: {error}")))
+        .map_err(|error| describe_failed(what, &format!("its answer is not understood: {error}")))
+}
+
+fn describe_failed(what: &str, why: &str) -> CliError {
+    let next = "install the AWS CLI, log in, and check --profile and --region. Or name everything yourself: --offline, with --vip and --route-table or with --elastic-ip";
+    CliError::new(CliErrorKind::Failed, format!("aws ec2 describe-{what} failed: {}", why.trim()), next)
 }

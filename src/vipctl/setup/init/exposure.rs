@@ -29,30 +29,14 @@ impl InternetExposure {
             Ok(subnets) => (subnets, None),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let name = |interface: &Ec2Interface| {
-            let host = setup.blueprint.hosts.iter().find(|host| interface.has_primary(host.address));
-            host.map_or_else(|| interface.network_interface_id.clone(), |host| host.name.to_string())
-        };
-        let reasons = |kind: &str, has: fn(&Ec2Interface) -> bool, assigns: fn(&Subnet) -> bool| {
-            let reason = |interface: &Ec2Interface| {
-                if has(interface) {
-                    return Some(format!("{} has {kind}", name(interface)));
-                }
-                // Such an instance gets its address when it starts, and so does its successor.
-                let subnet =
-                    subnets.iter().find(|subnet| Some(&subnet.subnet_id) == interface.subnet_id.as_ref());
-                let subnet = subnet.filter(|subnet| assigns(subnet))?;
-                Some(format!("{} would get {kind} from {}", name(interface), subnet.subnet_id))
-            };
-            interfaces.iter().filter_map(reason).collect::<Vec<_>>()
-        };
-        let mut ipv4 = reasons("a public address", Ec2Interface::has_public_ipv4, |subnet| {
+        let affected = AffectedInterfaces { setup, interfaces, subnets };
+        let mut ipv4 = affected.reasons("a public address", Ec2Interface::has_public_ipv4, |subnet| {
             subnet.map_public_ip_on_launch
         });
         if !setup.blueprint.elastic_ips.is_empty() {
             ipv4.push("the members get Elastic IPs".to_owned());
         }
-        let ipv6 = reasons("an IPv6 address", Ec2Interface::has_ipv6, |subnet| {
+        let ipv6 = affected.reasons("an IPv6 address", Ec2Interface::has_ipv6, |subnet| {
             subnet.assign_ipv6_address_on_creation
         });
         Ok(Self { ipv4, ipv6, subnets_unread })
@@ -62,5 +46,48 @@ impl InternetExposure {
     pub(super) fn to(&self, networks: &BTreeSet<IpNet>) -> Vec<String> {
         let reasons = |network: &IpNet| if network.addr().is_ipv4() { &self.ipv4 } else { &self.ipv6 };
         networks.iter().flat_map(reasons).cloned().collect()
+    }
+}
+
+/// The interfaces in the security groups that `aws.sh` changes.
+struct AffectedInterfaces<'a> {
+    setup: &'a ClusterSetup,
+    interfaces: Vec<Ec2Interface>,
+    subnets: Vec<Subnet>,
+}
+
+impl AffectedInterfaces<'_> {
+    /// Returns a reason for each interface that `has` an address of this `kind`, or whose subnet `assigns` one.
+    fn reasons(
+        &self,
+        kind: &str,
+        has: fn(&Ec2Interface) -> bool,
+        assigns: fn(&Subnet) -> bool,
+    ) -> Vec<String> {
+        let mut reasons = Vec::new();
+        for interface in &self.interfaces {
+            if has(interface) {
+                reasons.push(format!("{} has {kind}", self.name_of(interface)));
+            } else if let Some(subnet) = self.subnet_of(interface)
+                && assigns(subnet)
+            {
+                // Such an instance gets its address when it starts, and so does its successor.
+                reasons.push(format!(
+                    "{} would get {kind} from {}",
+                    self.name_of(interface),
+                    subnet.subnet_id
+                ));
+            }
+        }
+        reasons
+    }
+
+    fn name_of(&self, interface: &Ec2Interface) -> String {
+        let host = self.setup.blueprint.hosts.iter().find(|host| interface.has_primary(host.address));
+        host.map_or_else(|| interface.network_interface_id.clone(), |host| host.name.to_string())
+    }
+
+    fn subnet_of(&self, interface: &Ec2Interface) -> Option<&Subnet> {
+        self.subnets.iter().find(|subnet| Some(&subnet.subnet_id) == interface.subnet_id.as_ref())
     }
 }

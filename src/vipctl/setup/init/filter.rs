@@ -110,15 +110,16 @@ fn groups_within(
     mut ids: BTreeSet<&str>,
     vpc: &DiscoveredVpc,
 ) -> BTreeSet<IngressSource> {
-    let is_within = |interface: &Ec2Interface| {
-        let address = interface.private_ip_address.map(IpAddr::V4);
-        address.is_some_and(|address| networks.iter().any(|network| network.contains(&address)))
-    };
     let Ok(interfaces) = vpc.interfaces_in(&ids) else { return BTreeSet::new() };
-    for group in interfaces.iter().filter(|one| !is_within(one)).flat_map(|one| &one.groups) {
+    for group in interfaces.iter().filter(|one| !is_within(one, networks)).flat_map(|one| &one.groups) {
         ids.remove(group.group_id.as_str());
     }
     ids.into_iter().map(|id| IngressSource::Group(id.to_owned())).collect()
+}
+
+fn is_within(interface: &Ec2Interface, networks: &[IpNet]) -> bool {
+    let address = interface.private_ip_address.map(IpAddr::V4);
+    address.is_some_and(|address| networks.iter().any(|network| network.contains(&address)))
 }
 
 /// The security groups of the hosts with HAProxy.
@@ -147,10 +148,13 @@ fn own_networks(setup: &ClusterSetup) -> Vec<IpNet> {
 
 /// Writes `networks` as the patterns of HAProxy's `src`.
 fn patterns(networks: &Vec<IpNet>) -> Vec<String> {
-    let pattern = |network: IpNet| match network {
+    IpNet::aggregate(networks).into_iter().map(pattern).collect()
+}
+
+fn pattern(network: IpNet) -> String {
+    match network {
         IpNet::V6(_) if network.prefix_len() == 0 => ALL_IPV6.to_owned(),
         _ if network.prefix_len() == network.max_prefix_len() => network.addr().to_string(),
         _ => network.to_string(),
-    };
-    IpNet::aggregate(networks).into_iter().map(pattern).collect()
+    }
 }

@@ -202,11 +202,13 @@ impl HaproxyHost<'_> {
     /// Returns true if all service ports will be open to `everywhere`, which is `0.0.0.0/0` or `::/0`. Considers both
     /// the existing rules and the rules that `aws.sh` adds.
     fn admits_everywhere(&self, setup: &ClusterSetup, everywhere: IpNet) -> bool {
-        let is_open = |port: &u16| {
-            let rules = self.groups.iter().flat_map(|group| &group.inbound);
-            AllowedTraffic::by(rules, TransportProtocol::Tcp, *port..=*port).names(everywhere)
-        };
-        setup.admitted().contains(&everywhere) || setup.ports.iter().all(is_open)
+        setup.admitted().contains(&everywhere)
+            || setup.ports.iter().all(|port| self.is_open_to(everywhere, *port))
+    }
+
+    fn is_open_to(&self, everywhere: IpNet, port: u16) -> bool {
+        let rules = self.groups.iter().flat_map(|group| &group.inbound);
+        AllowedTraffic::by(rules, TransportProtocol::Tcp, port..=port).names(everywhere)
     }
 
     fn outbound(&self, protocol: TransportProtocol, ports: RangeInclusive<u16>) -> AllowedTraffic<'_> {
@@ -237,7 +239,7 @@ fn caution(opens_inbound: bool, opens_outbound: bool) -> String {
          internet-facing Network Load Balancer",
     );
     let outbound = opens_outbound.then_some("every instance in these groups may then connect to any address");
-    Vec::from_iter(inbound.into_iter().chain(outbound)).join("; ")
+    inbound.into_iter().chain(outbound).collect::<Vec<_>>().join("; ")
 }
 
 fn list(values: &BTreeSet<impl ToString>) -> String {

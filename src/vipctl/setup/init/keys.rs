@@ -71,7 +71,7 @@ impl KeyRenewals {
         dir: &Path,
         blueprint: &ClusterBlueprint,
     ) -> Result<Self, CliError> {
-        let mut all = Vec::from_iter(blueprint.hosts.iter().map(|host| host.name.clone()));
+        let mut all: Vec<Name> = blueprint.hosts.iter().map(|host| host.name.clone()).collect();
         if has_operator(dir, blueprint) {
             all.push(OPERATOR.parse().map_err(CliError::bug)?);
         }

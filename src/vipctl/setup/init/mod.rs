@@ -1,7 +1,7 @@
 //! `vipctl init` generates all the files that a cluster needs. It runs on the operator's machine.
 //!
 //! ```text
-//!   group.toml, arguments, EC2 --completion--> Setup --files--> CA, bundles, aws.sh, apply.sh
+//!   group.toml, arguments, EC2 --completion--> ClusterSetup --files--> CA, bundles, aws.sh, apply.sh
 //!                                                |
 //!                    the last run --history--> what has changed, and which hosts leave
 //! ```

@@ -109,7 +109,7 @@ impl ClusterPki {
     /// Returns a warning for each valid certificate that is older than its holder's last revocation. The copy of the
     /// directory that has revoked the holder did not know that certificate. `dir` is quoted for a shell.
     pub(super) fn overlooked(&self, dir: &str) -> Vec<String> {
-        let times = BTreeMap::from_iter(self.revoked.iter().map(|entry| (&entry.serial, entry.at)));
+        let times: BTreeMap<_, _> = self.revoked.iter().map(|entry| (&entry.serial, entry.at)).collect();
         let mut last_revocations = BTreeMap::new();
         for certificate in self.record.certificates() {
             if let Some(at) = times.get(&certificate.serial) {

@@ -114,14 +114,15 @@ impl SecurityGroup {
         let mut sources = Vec::new();
         for rule in self.inbound.iter().filter(|rule| rule.applies_to(TransportProtocol::Tcp, &(port..=port)))
         {
-            let is_added = |source: &IngressSource| {
-                let IngressSource::Network(network) = source else { return false };
-                let record = format!("rule {} {}", self.group_id, rule.shorthand(*network));
-                added.lines().any(|line| line == record)
-            };
-            sources.extend(rule.sources().filter(|source| !is_added(source)));
+            sources.extend(rule.sources().filter(|source| !self.is_added(rule, source, added)));
         }
         sources
+    }
+
+    fn is_added(&self, rule: &SecurityGroupRule, source: &IngressSource, added: &str) -> bool {
+        let IngressSource::Network(network) = source else { return false };
+        let record = format!("rule {} {}", self.group_id, rule.shorthand(*network));
+        added.lines().any(|line| line == record)
     }
 }
 

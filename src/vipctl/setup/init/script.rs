@@ -30,10 +30,6 @@ pub(super) fn prepare(
     let blueprint = &setup.blueprint;
     let mut hosts: Vec<&BlueprintHost> = blueprint.hosts.iter().collect();
     hosts.sort_by_key(|host| Some(&host.name) != owner);
-    let addresses = |are_witnesses: bool| {
-        let meant = hosts.iter().filter(|host| host.is_witness == are_witnesses);
-        words(&meant.map(|host| host.address).collect::<Vec<_>>())
-    };
     let homes = setup
         .homes
         .iter()
@@ -50,8 +46,8 @@ pub(super) fn prepare(
         ("name", aws_name(blueprint)),
         ("needs_id", id(setup).to_string()),
         ("vpc", setup.vpc.clone().unwrap_or_default()),
-        ("hosts", addresses(false)),
-        ("witnesses", addresses(true)),
+        ("hosts", addresses(&hosts, false)),
+        ("witnesses", addresses(&hosts, true)),
         ("former_hosts", words(&former_hosts(blueprint, earlier, false))),
         ("former_witnesses", words(&former_hosts(blueprint, earlier, true))),
         ("named_interfaces", words(&named_interfaces.collect::<Vec<_>>())),
@@ -65,7 +61,7 @@ pub(super) fn prepare(
         ("elastic_ips", words(&blueprint.elastic_ips)),
         ("ports", words(&setup.ports)),
         ("clients", words(&setup.clients)),
-        ("untracked", words(&Vec::from_iter(setup.opened()))),
+        ("untracked", words(&setup.opened().into_iter().collect::<Vec<_>>())),
         ("operators", words(&setup.operators)),
         ("peer_port", blueprint.peer_port().to_string()),
         ("admin_port", admin_port(&config).to_string()),
@@ -79,6 +75,11 @@ pub(super) fn prepare(
                    # It deletes only former rules of untracked. With --prune it removes all that it has added and the cluster no longer needs.";
     let parts = [include_str!("aws-common.sh"), include_str!("aws-sharing.sh"), include_str!("aws.sh")];
     Ok(format!("{}\n{}", head(setup, purpose, &variables), parts.join("\n")))
+}
+
+fn addresses(hosts: &[&BlueprintHost], are_witnesses: bool) -> String {
+    let meant = hosts.iter().filter(|host| host.is_witness == are_witnesses);
+    words(&meant.map(|host| host.address).collect::<Vec<_>>())
 }
 
 /// Returns the text of `aws-undo.sh`.
@@ -117,7 +118,7 @@ fn former_hosts(
             addresses.insert(old.address);
         }
     }
-    Vec::from_iter(addresses)
+    addresses.into_iter().collect()
 }
 
 fn former_vips(blueprint: &ClusterBlueprint, earlier: &[ClusterSetup]) -> Vec<Vip> {
@@ -192,7 +193,8 @@ pub(super) fn covers(one: &ClusterSetup, other: &ClusterSetup) -> bool {
 
 /// Identifies what `setup` needs of AWS.
 pub(super) fn id(setup: &ClusterSetup) -> u32 {
-    crc32fast::hash(Vec::from_iter(needs(setup)).join("\n").as_bytes())
+    let lines: Vec<String> = needs(setup).into_iter().collect();
+    crc32fast::hash(lines.join("\n").as_bytes())
 }
 
 /// Returns true if `dir` has the `aws.sh` for `setup`, with line ends that a shell can read.
@@ -204,10 +206,7 @@ pub(super) fn is_written(dir: &Path, setup: &ClusterSetup) -> bool {
 /// Returns the items that `aws.sh` has to set up. The permissions name the route tables and the Elastic IPs.
 fn needs(setup: &ClusterSetup) -> BTreeSet<String> {
     let blueprint = &setup.blueprint;
-    let host = |host: &BlueprintHost| {
-        format!("{} {}", if host.is_witness { "witness" } else { "host" }, host.address)
-    };
-    let mut needs: BTreeSet<String> = blueprint.hosts.iter().map(host).collect();
+    let mut needs: BTreeSet<String> = blueprint.hosts.iter().map(host_need).collect();
     needs.insert(format!("peers {}", blueprint.peer_port()));
     needs.extend(blueprint.vips.iter().map(|vip| format!("vip {vip}")));
     let interfaces = blueprint.hosts.iter().filter_map(|host| blueprint.check(&host.name).ok()?.aws.eni);
@@ -220,6 +219,10 @@ fn needs(setup: &ClusterSetup) -> BTreeSet<String> {
         needs.extend(iam_policy::grants(&policies).iter().map(IamGrant::line));
     }
     needs
+}
+
+fn host_need(host: &BlueprintHost) -> String {
+    format!("{} {}", if host.is_witness { "witness" } else { "host" }, host.address)
 }
 
 /// Returns a warning for each thing that `aws.sh` cannot set up for this cluster.

@@ -97,13 +97,13 @@ impl ClusterSetup {
     ) -> Result<DiscoveredVpc, CliError> {
         let known = self.blueprint.hosts.iter().map(|host| (host.address, host.is_witness));
         let all = known.chain(new.iter().map(|host| (host.address, host.is_witness)));
-        let sought = |(address, is_witness)| {
+        let mut lookups = Vec::new();
+        for (address, is_witness) in all {
             let is_member =
                 last.is_some_and(|last| last.blueprint.hosts.iter().any(|host| host.address == address));
-            HostLookup { address, is_witness, may_be_gone: is_member }
-        };
-        let mut vpc =
-            discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())?;
+            lookups.push(HostLookup { address, is_witness, may_be_gone: is_member });
+        }
+        let mut vpc = discovery::find(&lookups, self.vpc.as_deref(), &self.cli())?;
         let own = format!("{}-{}", aws_name(&self.blueprint), vpc.id);
         for interface in &mut vpc.interfaces {
             interface.groups.sort_by_key(|group| group.group_name.as_ref() != Some(&own));

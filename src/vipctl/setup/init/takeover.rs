@@ -45,19 +45,24 @@ pub(super) fn read(dir: &Path, history: &mut InitHistory) -> Result<(), CliError
 
     // A step names the host that it drains, removes or replaces as `old`. A drain may concern a host that is back.
     let details = steps.iter().filter_map(|step| step.as_object()?.values().next());
-    let mut left =
-        Vec::from_iter(details.filter_map(|step| BlueprintHost::deserialize(step.get("old")?).ok()));
-    let is_listed = |old: &BlueprintHost| {
-        last.setup.blueprint.host(&old.name).is_some_and(|host| host.address == old.address)
-    };
-    let unlisted = last.earlier.iter().flat_map(|setup| &setup.blueprint.hosts).filter(|old| !is_listed(old));
-    add(&mut left, &Vec::from_iter(unlisted.cloned()));
+    let mut left: Vec<BlueprintHost> =
+        details.filter_map(|step| BlueprintHost::deserialize(step.get("old")?).ok()).collect();
+    let unlisted = last
+        .earlier
+        .iter()
+        .flat_map(|setup| &setup.blueprint.hosts)
+        .filter(|old| !is_listed(old, &last.setup));
+    add(&mut left, &unlisted.cloned().collect::<Vec<_>>());
     if !left.is_empty() {
         let blueprint = ClusterBlueprint { hosts: left.clone(), ..last.setup.blueprint.clone() };
         last.earlier.push(ClusterSetup { blueprint, ..last.setup.clone() });
     }
     history.unrecorded_departures = left;
     Ok(())
+}
+
+fn is_listed(old: &BlueprintHost, setup: &ClusterSetup) -> bool {
+    setup.blueprint.host(&old.name).is_some_and(|host| host.address == old.address)
 }
 
 /// Version 0.3 has no record of its last run. The cluster is read from a bundle, because the operator may have edited

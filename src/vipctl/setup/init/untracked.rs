@@ -20,23 +20,14 @@ pub(super) fn check(
     if opened.is_empty() {
         return Ok(());
     }
-    let unknown = |why: &str| {
-        let cause =
-            format!("setup.untracked needs a check for public addresses, and EC2 was not read: {why}");
-        CliError::new(
-            CliErrorKind::Refused,
-            cause,
-            "run this again without --offline, with credentials that may read the VPC",
-        )
-    };
-    let exposure =
-        InternetExposure::read(setup, vpc.map_err(unknown)?).map_err(|error| unknown(&error.to_string()))?;
+    let exposure = InternetExposure::read(setup, vpc.map_err(unchecked)?)
+        .map_err(|error| unchecked(&error.to_string()))?;
     let exposed = exposure.to(&opened);
     if !exposed.is_empty() {
         let cause = format!(
             "setup.untracked opens port {} to {}, which lets the internet in: {}",
             words(&setup.ports),
-            words(&Vec::from_iter(opened)),
+            words(&opened.into_iter().collect::<Vec<_>>()),
             exposed.join("; ")
         );
         let next = if last.is_some_and(|last| last.untracked) {
@@ -48,5 +39,14 @@ pub(super) fn check(
         };
         return Err(CliError::new(CliErrorKind::Refused, cause, next));
     }
-    exposure.subnets_unread.map_or(Ok(()), |error| Err(unknown(&error.to_string())))
+    exposure.subnets_unread.map_or(Ok(()), |error| Err(unchecked(&error.to_string())))
+}
+
+fn unchecked(why: &str) -> CliError {
+    let cause = format!("setup.untracked needs a check for public addresses, and EC2 was not read: {why}");
+    CliError::new(
+        CliErrorKind::Refused,
+        cause,
+        "run this again without --offline, with credentials that may read the VPC",
+    )
 }

@@ -37,11 +37,12 @@ impl FileChange {
 
     /// The mode counts only for a file that needs a certain group.
     pub(super) fn is_done(&self) -> bool {
-        let has_rights = |group| {
-            std::fs::metadata(&self.path)
-                .is_ok_and(|file| (file.mode() & 0o7777, file.gid()) == (self.mode, group))
-        };
-        self.has_same_bytes() && self.group.is_none_or(has_rights)
+        self.has_same_bytes() && self.group.is_none_or(|group| self.has_mode_and_group(group))
+    }
+
+    fn has_mode_and_group(&self, group: u32) -> bool {
+        std::fs::metadata(&self.path)
+            .is_ok_and(|file| (file.mode() & 0o7777, file.gid()) == (self.mode, group))
     }
 
     pub(super) fn overwrites(&self) -> bool {
@@ -141,10 +142,11 @@ impl StagedFiles {
 
     /// Rewrites the paths of staged copies in `message` to the real paths.
     pub(super) fn unstaged(&self, message: &str) -> String {
-        let rename = |message: String, (real, copy): &(PathBuf, PathBuf)| {
-            message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()))
-        };
-        self.paths.iter().fold(message.to_owned(), rename)
+        let mut message = message.to_owned();
+        for (real, copy) in &self.paths {
+            message = message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()));
+        }
+        message
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the pre-installation checks on this host, and starts vipd.
 
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +14,7 @@ use tokio::net::UnixStream;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::advice::CANNOT_START;
 use vipd_config::HealthConfig;
-use vipd_config::bundle::InstallBundle;
+use vipd_config::bundle::{BlueprintHost, InstallBundle};
 use vipd_doctor_checks::finding::FindingLevel;
 use vipd_doctor_checks::host::{self, FilesystemRoot};
 use vipd_doctor_checks::{haproxy, health};
@@ -41,8 +42,7 @@ pub(super) async fn check(bundle: &InstallBundle) -> Result<HostNetworkSnapshot,
             "modprobe tcp_diag",
         )
     })?;
-    let is_here =
-        |host: &&vipd_config::bundle::BlueprintHost| network.addresses.contains(&host.address.into());
+    let is_here = |host: &&BlueprintHost| network.addresses.contains(&host.address.into());
     if let Some(host) = bundle.blueprint.host(&bundle.member).filter(|host| !is_here(host)) {
         let cause = format!(
             "the bundle is for {} at {}, and this host does not have that address",
@@ -66,14 +66,13 @@ pub(super) async fn check(bundle: &InstallBundle) -> Result<HostNetworkSnapshot,
 
 /// Returns the id of the Unix group that may read the member's private key.
 pub(super) fn key_group() -> Result<u32, CliError> {
-    let missing = || {
+    group_id("vipd-tls").ok_or_else(|| {
         CliError::new(
             CliErrorKind::Refused,
             "this host has no group vipd-tls",
             "install the package of vipd first",
         )
-    };
-    group_id("vipd-tls").ok_or_else(missing)
+    })
 }
 
 pub(super) fn group_id(name: &str) -> Option<u32> {
@@ -102,14 +101,16 @@ pub(super) fn check_haproxy(network: &HostNetworkSnapshot, vips: &[Vip]) -> Resu
 /// Runs `work` on a thread that has the permissions of vipd's unit, because root may read any file. Returns `None` if the kernel
 /// refuses that.
 fn as_vipd<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
-    let groups = Vec::from_iter(UNIT_GROUPS.into_iter().filter_map(group_id).map(Gid::from_raw));
-    let run = || {
-        set_thread_groups(&groups).ok()?;
-        set_thread_gid(Gid::from_raw(NOBODY)).ok()?;
-        set_thread_uid(Uid::from_raw(NOBODY)).ok()?;
-        Some(work())
-    };
-    std::thread::scope(|scope| scope.spawn(run).join().ok()?)
+    let groups: Vec<Gid> = UNIT_GROUPS.into_iter().filter_map(group_id).map(Gid::from_raw).collect();
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            set_thread_groups(&groups).ok()?;
+            set_thread_gid(Gid::from_raw(NOBODY)).ok()?;
+            set_thread_uid(Uid::from_raw(NOBODY)).ok()?;
+            Some(work())
+        });
+        thread.join().ok()?
+    })
 }
 
 /// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly
@@ -210,21 +211,22 @@ pub(super) fn unit() -> SystemdUnitState {
 
 /// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
 pub(super) fn activate(verb: &'static str) -> Result<(), CliError> {
-    let steps = || {
-        // As in the unit's own check, this variable says that vipd runs and needs nothing new from the host.
-        let main_pid = (verb == "reload").then_some(("MAINPID", "0"));
-        output_of(Command::new("vipd").arg("--check").envs(main_pid))?;
-        systemctl(&["daemon-reload"])?;
-        start(verb)?;
-        systemctl(&["enable", "vipd"]).map(drop)
-    };
-    steps().map_err(|why| {
+    try_activate(verb).map_err(|why| {
         CliError::new(
             CliErrorKind::Failed,
             format!("{why}; the files are put back"),
             "journalctl -u vipd -n 30 shows more",
         )
     })
+}
+
+fn try_activate(verb: &'static str) -> Result<(), String> {
+    // As in the unit's own check, this variable says that vipd runs and needs nothing new from the host.
+    let main_pid = (verb == "reload").then_some(("MAINPID", "0"));
+    output_of(Command::new("vipd").arg("--check").envs(main_pid))?;
+    systemctl(&["daemon-reload"])?;
+    start(verb)?;
+    systemctl(&["enable", "vipd"]).map(drop)
 }
 
 /// Runs `systemctl VERB vipd`. Fails as soon as a new vipd says that it cannot start, which is seconds before its second try.
@@ -269,8 +271,8 @@ fn systemctl(arguments: &[&str]) -> Result<String, String> {
 
 /// Runs `command`, and returns its standard output or an error message.
 fn output_of(command: &mut Command) -> Result<String, String> {
-    let line =
-        Vec::from_iter([command.get_program()].into_iter().chain(command.get_args())).join(" ".as_ref());
+    let words: Vec<&OsStr> = [command.get_program()].into_iter().chain(command.get_args()).collect();
+    let line = words.join(OsStr::new(" "));
     let failed = |why: &str| format!("{} failed: {}", line.display(), why.trim());
     let output = command.output().map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {

@@ -129,11 +129,10 @@ impl InstalledConfig {
     /// Whether applying `wanted` needs a restart instead of a reload. `wanted` is also compared with the unedited
     /// configuration, because vipd may never have loaded a local edit.
     pub(super) fn needs_restart_for(&self, wanted: &Config) -> bool {
-        let differs =
-            |old: Config| !ActiveConfig::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty();
         let original = self.original.as_ref().map(ToString::to_string);
         let original = original.and_then(|text| Config::parse_for_another_host(text.as_bytes(), RECORD).ok());
-        self.config.clone().is_none_or(differs) || original.is_some_and(differs)
+        self.config.clone().is_none_or(|old| needs_restart(old, wanted))
+            || original.is_some_and(|old| needs_restart(old, wanted))
     }
 
     /// Returns the file name suffix for the backup of `vipd.toml`. If the file has local edits, the suffix includes a
@@ -144,6 +143,10 @@ impl InstalledConfig {
         }
         format!(".edited-{}", vipd_runtime::clock::wall().rfc3339().replace(['-', ':'], ""))
     }
+}
+
+fn needs_restart(old: Config, wanted: &Config) -> bool {
+    !ActiveConfig::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty()
 }
 
 fn same_member(config: Config, bundle: &InstallBundle) -> Result<Config, CliError> {

@@ -226,7 +226,7 @@ async fn write_configuration(
     let ca = config.tls.ca.as_deref().filter(is_written);
     let configuration = Some(Path::new(CONFIGURATION)).filter(is_written);
     // Write the backups first, so that nothing is lost even if the installation is interrupted.
-    let mut copies = Vec::from_iter(ca.and_then(|ca| FileChange::copy_of(ca, ".old")));
+    let mut copies: Vec<FileChange> = ca.and_then(|ca| FileChange::copy_of(ca, ".old")).into_iter().collect();
     if let Some(installed) = installed {
         if !arguments.roll_back {
             revision::refuse_outdated(bundle, &installed.rollout_changes(&document))?;
@@ -282,18 +282,10 @@ fn refuse_losing_a_ca(
 /// Validates the TLS paths in `config`, so that a bundle cannot make root overwrite arbitrary files. Each path must be
 /// in `/etc/vipd` and have a TLS extension such as `.pem`. Paths that `installed` already uses are also allowed.
 fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), CliError> {
-    let paths = |config: &Config| {
-        let tls = config.tls.clone();
-        [tls.ca, tls.cert, tls.key, tls.crl].into_iter().flatten().collect::<Vec<_>>()
-    };
-    let known = installed.map_or_default(paths);
-    let is_usual = |path: &Path| {
-        path.parent() == Some(Path::new("/etc/vipd"))
-            && path
-                .extension()
-                .is_some_and(|end| ["pem", "key", "crt", "crl"].iter().any(|usual| end == *usual))
-    };
-    let Some(path) = paths(config).into_iter().find(|path| !is_usual(path) && !known.contains(path)) else {
+    let known = installed.map_or_default(tls_paths);
+    let Some(path) =
+        tls_paths(config).into_iter().find(|path| !is_usual_tls_path(path) && !known.contains(path))
+    else {
         return Ok(());
     };
     let cause = format!("the bundle names {} in [tls], and vipctl writes no such file", path.display());
@@ -302,6 +294,16 @@ fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Cl
         cause,
         "in group.toml, name a .pem, .key, .crt or .crl file in /etc/vipd",
     ))
+}
+
+fn tls_paths(config: &Config) -> Vec<PathBuf> {
+    let tls = config.tls.clone();
+    [tls.ca, tls.cert, tls.key, tls.crl].into_iter().flatten().collect()
+}
+
+fn is_usual_tls_path(path: &Path) -> bool {
+    path.parent() == Some(Path::new("/etc/vipd"))
+        && path.extension().is_some_and(|end| ["pem", "key", "crt", "crl"].iter().any(|usual| end == *usual))
 }
 
 fn read(path: &Path) -> Result<InstallBundle, CliError> {

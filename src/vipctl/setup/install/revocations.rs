@@ -88,7 +88,8 @@ pub(super) fn hold_back(
     let why = match running.filter(|running| running.is_voter() && running.status().has_quorum()) {
         Some(running) => {
             let members = running.status().members.iter().filter(|member| member.reachable);
-            let users = Vec::from_iter(members.filter(|member| revoked.contains(&member.certificate_serial)));
+            let users: Vec<_> =
+                members.filter(|member| revoked.contains(&member.certificate_serial)).collect();
             if users.is_empty() {
                 return None;
             }

@@ -2,8 +2,8 @@
 //! the report with a reason. Until then the line is *open*.
 //!
 //! Input is listed in the report by default, so an overlooked keyword is never lost silently. Code that writes a value
-//! to `vipd.toml` calls [`ConversionTracker::take`]. At the end, [`ConversionTracker::close`] lists every line, statement and word that was
-//! not taken.
+//! to `vipd.toml` calls [`ConversionTracker::take`]. At the end, [`ConversionTracker::close`] lists every line,
+//! statement and word that was not taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 

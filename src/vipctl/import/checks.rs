@@ -137,10 +137,11 @@ impl<'a> HealthCheckConverter<'a> {
         keywords: &[&str],
         entry: &KeepalivedStatement,
     ) -> Option<KeepalivedTracker<'a>> {
-        let is_named = |block: &&KeepalivedStatement| {
-            keywords.contains(&block.keyword()) && block.word(1) == entry.keyword()
-        };
-        let mut blocks = self.context.file.iter().filter(is_named);
+        let mut blocks = self
+            .context
+            .file
+            .iter()
+            .filter(|block| keywords.contains(&block.keyword()) && block.word(1) == entry.keyword());
         let Some(block) = blocks.next() else {
             self.account.leave_out(entry, &format!("there is no such {}", keywords.join(" or ")));
             return None;
@@ -369,8 +370,6 @@ impl<'a> HealthCheckConverter<'a> {
 
     /// Converts a script's timings. As in keepalived, `timeout` defaults to the interval.
     fn timings(&mut self, block: &KeepalivedStatement) -> ImportedCheckTimings {
-        let time: fn(&str) -> _ =
-            |text| probe::milliseconds(text).map(|ms| if ms == 0 { INTERVAL_MS } else { ms });
         let count: fn(&str) -> _ = |text| text.parse().ok();
         let mut number = |keyword, parse: fn(&str) -> Option<u64>, range: RangeInclusive<u64>, unit| {
             let invalid = "this is not a number, so keepalived's default applies";
@@ -384,10 +383,10 @@ impl<'a> HealthCheckConverter<'a> {
             }
             Some(nearest)
         };
-        let interval_ms = number("interval", time, TIME_MS, " ms").unwrap_or(INTERVAL_MS);
+        let interval_ms = number("interval", time_ms, TIME_MS, " ms").unwrap_or(INTERVAL_MS);
         ImportedCheckTimings {
             interval_ms,
-            timeout_ms: number("timeout", time, TIME_MS, " ms").unwrap_or(interval_ms),
+            timeout_ms: number("timeout", time_ms, TIME_MS, " ms").unwrap_or(interval_ms),
             fall: number("fall", count, COUNT, "").unwrap_or(1),
             rise: number("rise", count, COUNT, "").unwrap_or(1),
         }
@@ -405,6 +404,10 @@ impl<'a> HealthCheckConverter<'a> {
         let numbered = (2..).map(|n| format!("{name}-{n}"));
         std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
     }
+}
+
+fn time_ms(text: &str) -> Option<u64> {
+    probe::milliseconds(text).map(|ms| if ms == 0 { INTERVAL_MS } else { ms })
 }
 
 /// Whether `command` runs `pgrep -f`, or pipes the output of `ps`.

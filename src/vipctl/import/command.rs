@@ -10,12 +10,12 @@ pub(crate) fn needs_shell(text: &str) -> bool {
     const BUILT_IN: [&str; 12] =
         ["if", "for", "while", "case", "[[", "!", ":", ".", "source", "cd", "exit", "exec"];
     let bare = outside_of_quotes(text);
-    let is_operator = |word: &str| {
-        ["|", "||", "&&", "&"].contains(&word)
-            || word.trim_start_matches(['1', '2', '&']).starts_with(['<', '>'])
-    };
     let first = bare.split_whitespace().next().unwrap_or_default();
     BUILT_IN.contains(&first) || first.contains(['=', '(']) || bare.split_whitespace().any(is_operator)
+}
+
+fn is_operator(word: &str) -> bool {
+    ["|", "||", "&&", "&"].contains(&word) || word.trim_start_matches(['1', '2', '&']).starts_with(['<', '>'])
 }
 
 /// Returns true if `text` contains unquoted shell metacharacters. Unlike a shell, keepalived treats them as literal

@@ -209,9 +209,9 @@ impl ScannedScripts {
 
     pub(crate) fn effects(&self, vips: &[IpAddr]) -> Vec<ScriptSideEffect> {
         let text = self.text();
-        let mut effects = Vec::from_iter(
-            calls(&text, &["associateaddress", "eipalloc"]).then_some(ScriptSideEffect::ElasticIp),
-        );
+        let mut effects: Vec<ScriptSideEffect> = Vec::new();
+        effects
+            .extend(calls(&text, &["associateaddress", "eipalloc"]).then_some(ScriptSideEffect::ElasticIp));
         let moves = MOVES.iter().filter(|(names, _)| calls(&text, names));
         effects.extend(moves.map(|(_, what)| ScriptSideEffect::Moves(what)));
         if self.changes_routes() {
@@ -276,13 +276,16 @@ fn names_interface(text: &str) -> bool {
 
 /// Returns the networks and prefix lists in the text, apart from the VIPs.
 fn other_destinations(text: &str, vips: &[IpAddr]) -> impl Iterator<Item = String> {
-    let is_other = |word: &&str| match word.split_once('/') {
-        Some((ip, prefix)) => prefix.parse::<u8>().is_ok() && ip.parse().is_ok_and(|ip| !vips.contains(&ip)),
-        None => word.strip_prefix("pl-").is_some_and(|id| id.len() >= 8),
-    };
     // Extract VALUE from a shell default of the form `${NAME:-VALUE}`.
     let words = words_of(text, ".:/-").map(|word| word.rsplit(":-").next().unwrap_or(word));
-    words.filter(is_other).map(str::to_owned)
+    words.filter(move |word| is_other_destination(word, vips)).map(str::to_owned)
+}
+
+fn is_other_destination(word: &str, vips: &[IpAddr]) -> bool {
+    match word.split_once('/') {
+        Some((ip, prefix)) => prefix.parse::<u8>().is_ok() && ip.parse().is_ok_and(|ip| !vips.contains(&ip)),
+        None => word.strip_prefix("pl-").is_some_and(|id| id.len() >= 8),
+    }
 }
 
 /// Returns true if a command in the text starts or stops the unit.
@@ -325,16 +328,16 @@ fn from_program(command: &str) -> Vec<&str> {
     const KEYWORDS: [&str; 7] = ["if", "elif", "then", "else", "while", "until", "do"];
     const WRAPPERS: [&str; 9] = ["exec", "command", "sudo", "nohup", "nice", "env", "timeout", "sh", "bash"];
     let mut follows_timeout = false;
-    let is_before = |word: &&str| {
+    let words = command.split_whitespace().filter(|word| !word.contains('=')).flat_map(base_names);
+    let from_program = words.skip_while(|word: &&str| {
         // The limit may be a variable. Any other variable is the program itself, as in `$REDIS_CLI ping`.
         let is_limit = std::mem::replace(&mut follows_timeout, *word == "timeout");
         is_limit
             || KEYWORDS.contains(word)
             || WRAPPERS.contains(word)
             || word.starts_with(|c: char| c == '-' || c.is_ascii_digit())
-    };
-    let words = command.split_whitespace().filter(|word| !word.contains('=')).flat_map(base_names);
-    words.skip_while(is_before).collect()
+    });
+    from_program.collect()
 }
 
 /// The AWS CLI gets its credentials from the instance metadata.
@@ -348,15 +351,12 @@ fn privileges_in(line: &str) -> Vec<&'static str> {
     let mut found = Vec::new();
     for words in commands(line) {
         let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
-        let is_p = |word: &&str| {
-            word.starts_with('-')
-                && (!word.starts_with("--") && word.contains('p') || word.starts_with("--pro"))
-        };
         if has(&["echo", "logger"]) {
             continue;
         }
         found.extend(
-            (has(&["netstat", "ss"]) && words.iter().any(is_p)).then_some("the processes of sockets (-p)"),
+            (has(&["netstat", "ss"]) && words.iter().any(|word| is_process_option(word)))
+                .then_some("the processes of sockets (-p)"),
         );
         found.extend(has(&["lsof", "fuser"]).then_some("the open files of other users"));
         found.extend(has(&["sudo", "su", "runuser"]).then_some("another user's rights"));
@@ -364,12 +364,17 @@ fn privileges_in(line: &str) -> Vec<&'static str> {
             .extend(has(&["iptables", "ip6tables", "nft", "ipvsadm"]).then_some("the kernel's packet rules"));
         found.extend((has(&["flock"]) && !line.contains("/tmp/")).then_some("a lock file outside /tmp"));
     }
-    let is_system = |target: &str| {
-        let path = target.trim_start_matches([' ', '"', '\'']);
-        ["/run/", "/var/", "/etc/"].iter().any(|dir| path.starts_with(dir)) && !path.starts_with("/var/tmp/")
-    };
-    found.extend(line.split('>').skip(1).any(is_system).then_some("a system directory for its output"));
+    found.extend(line.split('>').skip(1).any(is_system_path).then_some("a system directory for its output"));
     found
+}
+
+fn is_system_path(target: &str) -> bool {
+    let path = target.trim_start_matches([' ', '"', '\'']);
+    ["/run/", "/var/", "/etc/"].iter().any(|dir| path.starts_with(dir)) && !path.starts_with("/var/tmp/")
+}
+
+fn is_process_option(word: &str) -> bool {
+    word.starts_with('-') && (!word.starts_with("--") && word.contains('p') || word.starts_with("--pro"))
 }
 
 fn sends_signal_0(words: &[&str]) -> bool {

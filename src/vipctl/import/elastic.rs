@@ -125,13 +125,15 @@ fn allocations(text: &str) -> Vec<ElasticIpReference> {
 }
 
 fn public_ips(text: &str) -> Vec<ElasticIpReference> {
-    let is_local =
-        |ip: Ipv4Addr| ip.is_private() || ip.is_link_local() || ip.is_loopback() || ip.is_unspecified();
     let public = addresses_in(text).into_iter().filter_map(|ip| match ip {
         IpAddr::V4(ip) if !is_local(ip) => Some(ElasticIpReference::Public(ip)),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
     public.collect()
+}
+
+fn is_local(ip: Ipv4Addr) -> bool {
+    ip.is_private() || ip.is_link_local() || ip.is_loopback() || ip.is_unspecified()
 }
 
 /// All values that a script assigns to each shell variable.

@@ -178,11 +178,12 @@ fn unique(title: &str, groups: &[ImportedCluster]) -> String {
         title.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
     let plain = plain.trim_matches('-');
     let plain = if plain.is_empty() { "vip" } else { plain };
-    let name = |end: &str| {
-        let start: String = plain.chars().take(NAME_MAX - end.len()).collect();
-        format!("{}{end}", start.trim_end_matches('-'))
-    };
     let taken = |name: &String| groups.iter().any(|group| group.name == *name);
-    let numbered = (2..).map(|n| name(&format!("-{n}")));
-    std::iter::once(name("")).chain(numbered).find(|name| !taken(name)).unwrap_or_default()
+    let numbered = (2..).map(|n| with_suffix(plain, &format!("-{n}")));
+    std::iter::once(with_suffix(plain, "")).chain(numbered).find(|name| !taken(name)).unwrap_or_default()
+}
+
+fn with_suffix(plain: &str, end: &str) -> String {
+    let start: String = plain.chars().take(NAME_MAX - end.len()).collect();
+    format!("{}{end}", start.trim_end_matches('-'))
 }

@@ -70,44 +70,45 @@ pub struct ImportArguments {
 
 pub fn run(arguments: &ImportArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let (groups, left_out) = read(arguments)?;
-    let path_of = |cluster: &ImportedCluster| match groups.len() {
-        1 => arguments.dir.join("vipd.toml"),
-        _ => arguments.dir.join(&cluster.name).join("vipd.toml"),
-    };
+    let paths: Vec<PathBuf> =
+        groups.iter().map(|cluster| config_path(&arguments.dir, cluster, groups.len())).collect();
     // Check for existing files first, so that either all files are written or none.
-    if let Some(path) = groups.iter().map(path_of).find(|path| path.symlink_metadata().is_ok()) {
-        return Err(exists(&path));
+    if let Some(path) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
+        return Err(exists(path));
     }
     let mut report = ImportOutput::new(left_out);
-    for (written, cluster) in groups.iter().enumerate() {
-        let path = path_of(cluster);
+    for (written, (cluster, path)) in groups.iter().zip(&paths).enumerate() {
         let text = page::page(cluster);
-        make_dir_of(&path).and_then(|()| create(&path, &text, 0o666)).inspect_err(|_| {
-            for earlier in groups.iter().take(written) {
-                let _ = std::fs::remove_file(path_of(earlier));
+        make_dir_of(path).and_then(|()| create(path, &text, 0o666)).inspect_err(|_| {
+            for earlier in paths.iter().take(written) {
+                let _ = std::fs::remove_file(earlier);
             }
         })?;
-        report.add(cluster, &path, &text);
+        report.add(cluster, path, &text);
     }
     output.print(&report, || report.in_words())?;
     Ok(ExitCode::SUCCESS)
 }
 
+fn config_path(dir: &Path, cluster: &ImportedCluster, cluster_count: usize) -> PathBuf {
+    match cluster_count {
+        1 => dir.join("vipd.toml"),
+        _ => dir.join(&cluster.name).join("vipd.toml"),
+    }
+}
+
 fn read(arguments: &ImportArguments) -> Result<(Vec<ImportedCluster>, Vec<UnconvertedInput>), CliError> {
-    let wrong = |cause: String| {
-        CliError::new(CliErrorKind::Usage, cause, "name keepalived's main configuration file")
-    };
     let config_id = arguments.config_id.clone().unwrap_or_else(host_name);
     let mut account = ConversionTracker::default();
-    let lines =
-        source::read(&arguments.file, &config_id, &mut account).map_err(|error| wrong(error.to_string()))?;
+    let lines = source::read(&arguments.file, &config_id, &mut account)
+        .map_err(|error| wrong_file(error.to_string()))?;
     let statements = blocks::parse(&lines).map_err(|error| {
         let next = "correct the braces there. If the file is a template, import what is rendered from it";
         CliError::new(CliErrorKind::Usage, error.to_string(), next)
     })?;
     let parts = groups::partition(&statements, &mut account);
     if parts.is_empty() {
-        return Err(wrong(format!("{} has no vrrp_instance", arguments.file.display())));
+        return Err(wrong_file(format!("{} has no vrrp_instance", arguments.file.display())));
     }
     if parts.len() > GROUPS_MAX {
         let cause = format!("{} has {} independent instances", arguments.file.display(), parts.len());
@@ -117,6 +118,10 @@ fn read(arguments: &ImportArguments) -> Result<(Vec<ImportedCluster>, Vec<Unconv
     }
     let groups = groups::convert(&parts, &statements, &mut account);
     Ok((groups, account.close(&statements)))
+}
+
+fn wrong_file(cause: String) -> CliError {
+    CliError::new(CliErrorKind::Usage, cause, "name keepalived's main configuration file")
 }
 
 fn make_dir_of(path: &Path) -> Result<(), CliError> {

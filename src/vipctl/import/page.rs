@@ -18,8 +18,12 @@ fn entry(key: &'static str, value: impl Into<Value>, comment: &str) -> TomlEntry
     TomlEntry(key, value.into(), comment.to_owned())
 }
 
+fn array<V: Into<Value>>(values: impl IntoIterator<Item = V>) -> Array {
+    values.into_iter().collect()
+}
+
 pub(crate) fn page(cluster: &ImportedCluster) -> String {
-    let home = &cluster.layout;
+    let layout = &cluster.layout;
     let mut page = format!(
         "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",
         one_line(&cluster.origin),
@@ -40,7 +44,7 @@ pub(crate) fn page(cluster: &ImportedCluster) -> String {
             },
         ],
     );
-    table(&mut page, "[peer]", vec![listen(cluster, home.port)]);
+    table(&mut page, "[peer]", vec![listen(cluster, layout.port)]);
     members(&mut page, cluster);
     let has_overlay = !cluster.vips.is_empty() || cluster.elastic_ips.is_empty();
     let addresses = has_overlay.then(|| vips(cluster)).into_iter().chain(elastic_ips(cluster));
@@ -58,8 +62,8 @@ pub(crate) fn page(cluster: &ImportedCluster) -> String {
         table(&mut page, &format!("[health.checks.{}]", check.name), entries);
     }
     table(&mut page, "[policy]", policy(cluster));
-    table(&mut page, "[metrics]", vec![listen(cluster, home.metrics_port)]);
-    let file = |name: &str| format!("{}/{name}", home.folder);
+    table(&mut page, "[metrics]", vec![listen(cluster, layout.metrics_port)]);
+    let file = |name: &str| format!("{}/{name}", layout.folder);
     table(
         &mut page,
         "[tls]",
@@ -82,37 +86,31 @@ fn listen(cluster: &ImportedCluster, port: u16) -> TomlEntry {
 fn members(page: &mut String, cluster: &ImportedCluster) {
     let hosts = &cluster.hosts;
     let port = cluster.layout.port;
-    let own_priority = || cluster.priority.map(|n| entry("priority", i64::from(n), "this host's"));
-    // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
-    // in keepalived.
-    let priority_to_fill = |comment: &str| cluster.priority.map(|_| entry("priority", MARK, comment));
-    let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
-    let missing = |what: &str, priority: Option<TomlEntry>| {
-        let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
-        let member = [entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)];
-        member.into_iter().chain(priority).collect()
-    };
     let mut members: Vec<Vec<TomlEntry>> = Vec::new();
     for host in &hosts.all {
         let mut member = vec![entry("name", host_name(*host), ""), entry("peer", address(*host, port), "")];
-        member.extend(if hosts.own == Some(*host) { own_priority() } else { other_priority() });
+        member.extend(if hosts.own == Some(*host) { own_priority(cluster) } else { other_priority(cluster) });
         members.push(member);
     }
     if hosts.own.is_none() && !hosts.may_include_own() {
-        members.push(missing("this host", own_priority()));
+        members.push(missing_member("this host", port, own_priority(cluster)));
     }
     if members.len() < 2 {
-        members.push(missing("another host", other_priority()));
+        members.push(missing_member("another host", port, other_priority(cluster)));
     }
     // Add a third member, because a cluster of two loses its majority if either member fails.
     if members.len() < 3 && hosts.may_include_own() {
-        let priority = priority_to_fill("FILL IN: the number in its keepalived.conf, or 0 for a new host");
-        members.push(missing("this host or, if it is listed above, a third host", priority));
+        let priority =
+            priority_to_fill(cluster, "FILL IN: the number in its keepalived.conf, or 0 for a new host");
+        members.push(missing_member("this host or, if it is listed above, a third host", port, priority));
     } else if members.len() < 3 {
         let comment = "below keepalived's hosts, so that a new host does not draw the VIP";
         let priority = entry("priority", 0, comment);
-        members
-            .push(missing("a third host. With witness = true it votes and needs no HAProxy", Some(priority)));
+        members.push(missing_member(
+            "a third host. With witness = true it votes and needs no HAProxy",
+            port,
+            Some(priority),
+        ));
     }
     page.push_str("\n# Copy this list, in this order, into every file.");
     for member in members {
@@ -120,13 +118,33 @@ fn members(page: &mut String, cluster: &ImportedCluster) {
     }
 }
 
+fn own_priority(cluster: &ImportedCluster) -> Option<TomlEntry> {
+    cluster.priority.map(|n| entry("priority", i64::from(n), "this host's"))
+}
+
+fn other_priority(cluster: &ImportedCluster) -> Option<TomlEntry> {
+    priority_to_fill(cluster, "FILL IN: the number in that host's keepalived.conf")
+}
+
+/// Makes the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
+/// in keepalived.
+fn priority_to_fill(cluster: &ImportedCluster, comment: &str) -> Option<TomlEntry> {
+    cluster.priority.map(|_| entry("priority", MARK, comment))
+}
+
+fn missing_member(what: &str, port: u16, priority: Option<TomlEntry>) -> Vec<TomlEntry> {
+    let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
+    let member = [entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)];
+    member.into_iter().chain(priority).collect()
+}
+
 fn vips(cluster: &ImportedCluster) -> TomlEntry {
     if cluster.vips.is_empty() {
         let comment = "FILL IN: as 192.168.77.10/32, outside every CIDR of the VPC";
-        return entry("addresses", Array::from_iter([MARK]), comment);
+        return entry("addresses", array([MARK]), comment);
     }
     let vips = cluster.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
-    entry("addresses", Array::from_iter(vips), "they have to be outside every CIDR of the VPC")
+    entry("addresses", array(vips), "they have to be outside every CIDR of the VPC")
 }
 
 fn elastic_ips(cluster: &ImportedCluster) -> Option<TomlEntry> {
@@ -149,18 +167,18 @@ fn elastic_ips(cluster: &ImportedCluster) -> Option<TomlEntry> {
     } else {
         "from the notify script: remove those that are not the service's".to_owned()
     };
-    (!values.is_empty()).then(|| entry("elastic_ips", Array::from_iter(values), &comment))
+    (!values.is_empty()).then(|| entry("elastic_ips", array(values), &comment))
 }
 
 fn route_tables(cluster: &ImportedCluster) -> TomlEntry {
     if cluster.tables.ids.is_empty() {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
-        return entry("route_tables", Array::from_iter([MARK]), comment);
+        return entry("route_tables", array([MARK]), comment);
     }
     let origin = one_line(&cluster.tables.origin);
     let comment =
         format!("from {origin}: add missing tables, and remove those that it uses only for other routes");
-    entry("route_tables", Array::from_iter(&cluster.tables.ids), &comment)
+    entry("route_tables", array(&cluster.tables.ids), &comment)
 }
 
 fn health(cluster: &ImportedCluster) -> Vec<TomlEntry> {
@@ -169,7 +187,7 @@ fn health(cluster: &ImportedCluster) -> Vec<TomlEntry> {
     let health = &cluster.health;
     entries.extend(health.http.iter().map(|url| entry("http", url, "")));
     if !health.tcp.is_empty() {
-        entries.push(entry("tcp", Array::from_iter(&health.tcp), ""));
+        entries.push(entry("tcp", array(&health.tcp), ""));
     }
     let mut shared = health.timings.map_or_default(timings);
     if let Some(TomlEntry(_, _, comment)) = shared.first_mut() {

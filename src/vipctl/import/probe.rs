@@ -73,13 +73,6 @@ fn process(program: &str, arguments: &[&str]) -> Option<RecognizedCheck> {
     let is_quiet = |word: &&str| ["-q", "--quiet"].contains(word);
     let arguments: Vec<&str> = arguments.iter().copied().filter(|word| !is_quiet(word)).collect();
     let pgrep = |words: &[&str]| RecognizedCheck::Signal(words.iter().map(ToString::to_string).collect());
-    // Convert only short, plain names, because pgrep treats the name as a regular expression, and matches only the
-    // first 15 characters of a process name.
-    let is_plain = |name: &str| {
-        name.len() <= 15
-            && !name.starts_with('-')
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
-    };
     match (program, arguments.as_slice()) {
         ("pidof", ["haproxy" | "/usr/sbin/haproxy"] | ["-s", "haproxy"])
         | ("pgrep", ["haproxy"] | ["-x", "haproxy"])
@@ -88,12 +81,20 @@ fn process(program: &str, arguments: &[&str]) -> Option<RecognizedCheck> {
         | ("systemctl", ["is-active" | "status", "haproxy" | "haproxy.service"])
         | ("service", ["haproxy", "status"]) => Some(RecognizedCheck::Haproxy),
         ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(RecognizedCheck::Haproxy),
-        ("killall", ["-0", name]) | ("pkill", ["-0", "-x", name]) if is_plain(name) => {
+        ("killall", ["-0", name]) | ("pkill", ["-0", "-x", name]) if is_plain_name(name) => {
             Some(pgrep(&["pgrep", "-x", name]))
         }
-        ("pkill", ["-0", name]) if is_plain(name) => Some(pgrep(&["pgrep", name])),
+        ("pkill", ["-0", name]) if is_plain_name(name) => Some(pgrep(&["pgrep", name])),
         _ => None,
     }
+}
+
+/// Only short, plain names are converted, because pgrep treats the name as a regular expression, and matches
+/// only the first 15 characters of a process name.
+fn is_plain_name(name: &str) -> bool {
+    name.len() <= 15
+        && !name.starts_with('-')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
 }
 
 /// Whether `text` is a shell substitution that reads HAProxy's pid file, such as `$(cat /run/haproxy.pid)`.
@@ -175,16 +176,17 @@ fn options<'a>(arguments: &[&'a str], short: &str, long: &[&str]) -> Option<Vec<
 }
 
 fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<CheckEndpoint> {
-    let is_label = |label: &str| {
-        label.len() < 64
-            && label.starts_with(|c: char| c.is_ascii_alphabetic())
-            && !label.ends_with('-')
-            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    };
     let is_host =
-        host.parse::<IpAddr>().map_or_else(|_| host.split('.').all(is_label), |ip| !ip.is_unspecified());
+        host.parse::<IpAddr>().map_or_else(|_| host.split('.').all(is_dns_label), |ip| !ip.is_unspecified());
     let port = port.parse().ok().filter(|number| *number != 0 && !port.starts_with('+'))?;
     is_host.then(|| CheckEndpoint { host: host.to_ascii_lowercase(), port, limit_ms })
+}
+
+fn is_dns_label(label: &str) -> bool {
+    label.len() < 64
+        && label.starts_with(|c: char| c.is_ascii_alphabetic())
+        && !label.ends_with('-')
+        && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
 /// Parses a number of seconds, such as `1` or `0.2`, into milliseconds.

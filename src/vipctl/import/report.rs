@@ -39,6 +39,13 @@ struct UnconvertedOutput {
     why: String,
 }
 
+impl From<UnconvertedInput> for UnconvertedOutput {
+    fn from(input: UnconvertedInput) -> Self {
+        let UnconvertedInput { at, last_line, what, why } = input;
+        Self { file: at.file.to_string(), line: at.line, last_line, what, why }
+    }
+}
+
 /// An external check that the user has to install.
 #[derive(Serialize)]
 struct ExternalCheckOutput {
@@ -53,14 +60,11 @@ struct ExternalCheckOutput {
 
 impl ImportOutput {
     pub(crate) fn new(left_out: Vec<UnconvertedInput>) -> Self {
-        let skipped = |UnconvertedInput { at, last_line, what, why }| UnconvertedOutput {
-            file: at.file.to_string(),
-            line: at.line,
-            last_line,
-            what,
-            why,
-        };
-        Self { files: Vec::new(), left_out: left_out.into_iter().map(skipped).collect(), checks: Vec::new() }
+        Self {
+            files: Vec::new(),
+            left_out: left_out.into_iter().map(UnconvertedOutput::from).collect(),
+            checks: Vec::new(),
+        }
     }
 
     /// Adds `group` to the report. `path` and `text` are the location and contents of its `vipd.toml`.

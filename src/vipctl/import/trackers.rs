@@ -13,14 +13,8 @@ pub(crate) fn process(
     account: &mut ConversionTracker,
 ) -> String {
     let count = format!("\"$({})\"", pgrep(block, line, account));
-    let mut bound = |keyword| {
-        let number = |statement: &KeepalivedStatement| statement.word(1).parse::<u32>().ok();
-        let (number, statement) = account.setting(block, keyword, "this is not a number", number)?;
-        account.take(statement, 2);
-        Some(number)
-    };
-    let least = bound("quorum").unwrap_or(1);
-    let command = match bound("quorum_max") {
+    let least = bound(block, "quorum", account).unwrap_or(1);
+    let command = match bound(block, "quorum_max", account) {
         // keepalived reads `quorum_max 0` as "the process must not run".
         Some(0) => format!("[ {count} -eq 0 ]"),
         Some(most) => format!("n={count}; [ $n -ge {least} ] && [ $n -le {most} ]"),
@@ -29,17 +23,18 @@ pub(crate) fn process(
     if is_reversed { format!("! {{ {command}; }}") } else { command }
 }
 
+fn bound(block: &KeepalivedStatement, keyword: &str, account: &mut ConversionTracker) -> Option<u32> {
+    let number = |statement: &KeepalivedStatement| statement.word(1).parse::<u32>().ok();
+    let (number, statement) = account.setting(block, keyword, "this is not a number", number)?;
+    account.take(statement, 2);
+    Some(number)
+}
+
 /// Builds a `pgrep` command that counts processes by the same matching rules as keepalived.
 fn pgrep(block: &KeepalivedStatement, line: &KeepalivedStatement, account: &mut ConversionTracker) -> String {
     let full_command = block.all(&["full_command"]);
     full_command.iter().for_each(|statement| account.take(statement, 1));
-    let end_of = |statement: &KeepalivedStatement| match statement.word(1) {
-        "" => Some("$"),
-        "partial" => Some("( |$)"),
-        "initial" => Some(""),
-        _ => None,
-    };
-    let mode = account.setting(block, "param_match", "the modes are initial and partial", end_of);
+    let mode = account.setting(block, "param_match", "the modes are initial and partial", pattern_end);
     mode.iter().for_each(|(_, statement)| account.take(statement, 2));
 
     let mut pattern = String::new();
@@ -57,6 +52,15 @@ fn pgrep(block: &KeepalivedStatement, line: &KeepalivedStatement, account: &mut 
         (None, false) => "( |$)",
     };
     in_shell(&["pgrep", "-cf", &format!("^{pattern}{end}")])
+}
+
+fn pattern_end(statement: &KeepalivedStatement) -> Option<&'static str> {
+    match statement.word(1) {
+        "" => Some("$"),
+        "partial" => Some("( |$)"),
+        "initial" => Some(""),
+        _ => None,
+    }
 }
 
 /// Returns the check command for a `track_file`, and a description of the values that pass, such as "is 0". If `weight`

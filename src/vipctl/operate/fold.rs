@@ -51,19 +51,20 @@ pub(crate) fn wording(text: &str) -> Vec<&str> {
 /// Describes the texts that `first` stands for, as in `and 2 more like this, for rtb-0b and rtb-0c`.
 pub(crate) fn more_like<'a>(first: &str, folded: impl ExactSizeIterator<Item = &'a str>) -> String {
     let count = folded.len();
-    let is_resource = |word: &&str| {
-        word.starts_with("rtb-") || word.starts_with("eipalloc-") || word.parse::<Vip>().is_ok()
-    };
     let mut named: BTreeSet<&str> = words(first).collect();
     let mut others: Vec<&str> =
         folded.flat_map(words).filter(|word| is_value(word) && named.insert(word)).collect();
-    if others.iter().any(is_resource) {
-        others.retain(is_resource);
+    if others.iter().any(|word| is_resource(word)) {
+        others.retain(|word| is_resource(word));
     }
     if others.is_empty() {
         return format!("and {count} more like this");
     }
     format!("and {count} more like this, for {}", NameList::of(others))
+}
+
+fn is_resource(word: &str) -> bool {
+    word.starts_with("rtb-") || word.starts_with("eipalloc-") || word.parse::<Vip>().is_ok()
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -118,7 +119,8 @@ fn leading_list(text: &str) -> (Vec<&str>, &str) {
         let remark = if has_remarks && after.starts_with(" (") { after.find(')') } else { None };
         let (item, after) = text.split_at(word.len() + remark.map_or(0, |end| end + 1));
         items.push(item);
-        (rest, next) = (after, after.strip_prefix(", "));
+        rest = after;
+        next = after.strip_prefix(", ");
     }
     (items, rest)
 }

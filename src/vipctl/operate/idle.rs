@@ -45,9 +45,11 @@ async fn watch(
     loop {
         match view::look(client, &mut session).await {
             // Ignore a member's local view, because its connection count may be stale.
-            Ok(FetchedStatus { cluster_error: short, status }) if short.is_some() || !status.has_quorum() => {
+            Ok(FetchedStatus { cluster_error, status })
+                if cluster_error.is_some() || !status.has_quorum() =>
+            {
                 if answered.elapsed() > SILENCE_LIMIT {
-                    return Err(short.unwrap_or_else(|| no_majority(&status)));
+                    return Err(cluster_error.unwrap_or_else(|| no_majority(&status)));
                 }
                 session = None;
             }
@@ -59,24 +61,17 @@ async fn watch(
                 if is_zonal(&view.status) && !found.reachable && !has_counted {
                     return Err(uncounted(member));
                 }
-                // Do not trust a connection count of zero until counting is complete. If the polled member has just
-                // started, it does not know the other members' connections yet. With single routing, counting is
-                // complete once the drained member has removed the VIP from its host. With zonal routing, the
-                // drained member sets `counted` in its report after it has listed its open connections.
-                let is_counting = |relay: &RelayState| {
-                    if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
-                };
-                let may_have_more = found
-                    .relay
-                    .as_ref()
-                    .map_or(last.connections > 0, |relay| is_counting(relay) && found.reachable);
+                let may_have_more = found.relay.as_ref().map_or(last.connections > 0, |relay| {
+                    is_counting(&view.status, found, relay) && found.reachable
+                });
                 if !may_have_more {
                     known = answered;
                 }
                 let state = found.relay.clone().unwrap_or_default();
                 if state.connections > 0 {
                     progress.tell(RemainingTraffic::Connections, &still_serves(member, &state));
-                    (last, known) = (state, answered);
+                    last = state;
+                    known = answered;
                 } else if state.has_traffic {
                     let onward = forwarding(found).map(|to| format!(", and are forwarded to {to}"));
                     let line =
@@ -94,6 +89,14 @@ async fn watch(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Do not trust a connection count of zero until counting is complete. If the polled member has just
+/// started, it does not know the other members' connections yet. With single routing, counting is
+/// complete once the drained member has removed the VIP from its host. With zonal routing, the
+/// drained member sets `counted` in its report after it has listed its open connections.
+fn is_counting(status: &Status, member: &Member, relay: &RelayState) -> bool {
+    if is_zonal(status) { !relay.counted } else { member.vip_local }
 }
 
 fn still_serves(member: &str, state: &RelayState) -> String {
@@ -136,11 +139,10 @@ fn lost(last: &RelayState, member: &Member) -> String {
 }
 
 fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, CliError> {
-    let gone = || {
+    status.members.iter().find(|m| m.name == member).ok_or_else(|| {
         let cause = format!("{member} is no longer a member of the cluster");
         CliError::new(CliErrorKind::Failed, cause, "vipctl member list shows the members")
-    };
-    status.members.iter().find(|m| m.name == member).ok_or_else(gone)
+    })
 }
 
 /// What keeps the member from being idle.

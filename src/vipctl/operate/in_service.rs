@@ -88,10 +88,11 @@ pub async fn run(
     };
     match output {
         OutputFormat::Table => {
-            let shown = members
+            let shown: Vec<String> = members
                 .iter()
-                .map(|m| if m.drained { format!("{} (drained)", m.name) } else { m.name.clone() });
-            console::print(&format!("in service: {}\n", clean(&Vec::from_iter(shown).join(", "))))?;
+                .map(|m| if m.drained { format!("{} (drained)", m.name) } else { m.name.clone() })
+                .collect();
+            console::print(&format!("in service: {}\n", clean(&shown.join(", "))))?;
         }
         OutputFormat::Json => {
             let in_service = members.iter().map(|member| member.name.as_str()).collect();

@@ -1,7 +1,7 @@
 //! The commands of vipctl that inspect or operate a running cluster. Each sends requests to a member, prints the response,
 //! and reports the outcome in its exit code.
 //!
-//! Each public module is one command, with its `Arguments` and its `run`, except that `order` has four small ones.
+//! Each public module is one command, with its arguments and its `run`, except that `order` has four small ones.
 //! The private modules are what the commands share.
 
 #![warn(unreachable_pub)]

@@ -149,11 +149,6 @@ pub async fn run(
     output: OutputFormat,
     arguments: MemberArguments,
 ) -> Result<ExitCode, CliError> {
-    let ask = |change: Change, member: String| MembersRequest {
-        change: change.into(),
-        member,
-        ..MembersRequest::default()
-    };
     let (request, wait, words) = match arguments.verb {
         MemberCommand::List => return list(client, output).await,
         MemberCommand::Remove { member, if_present: true, .. } if !is_present(client, &member).await? => {
@@ -165,24 +160,25 @@ pub async fn run(
             let name = new.unwrap_or(old);
             if !is_present(client, &name).await? {
                 let newcomer = Some(newcomer.named(name.clone()));
-                change(client, MembersRequest { newcomer, ..ask(Change::Add, String::new()) }, wait).await?;
+                change(client, MembersRequest { newcomer, ..request_for(Change::Add, String::new()) }, wait)
+                    .await?;
             }
-            (ask(Change::Promote, name.clone()), wait, format!("{name} is added, and votes"))
+            (request_for(Change::Promote, name.clone()), wait, format!("{name} is added, and votes"))
         }
         MemberCommand::Add { member, newcomer, wait } => {
             let words = format!(
                 "{member} gets the log, as a learner: vipctl member promote {member} makes it a voter"
             );
             let newcomer = Some(newcomer.named(member));
-            (MembersRequest { newcomer, ..ask(Change::Add, String::new()) }, wait, words)
+            (MembersRequest { newcomer, ..request_for(Change::Add, String::new()) }, wait, words)
         }
         MemberCommand::Promote { member, wait } => {
             let words = format!("{member} votes");
-            (ask(Change::Promote, member), wait, words)
+            (request_for(Change::Promote, member), wait, words)
         }
         MemberCommand::Remove { member, force, wait, .. } => {
             let words = format!("{member} is out of the cluster: stop its vipd");
-            (MembersRequest { force, ..ask(Change::Remove, member) }, wait, words)
+            (MembersRequest { force, ..request_for(Change::Remove, member) }, wait, words)
         }
         MemberCommand::Replace { old, new, newcomer, force, wait, .. } => {
             let words = match &new {
@@ -190,7 +186,7 @@ pub async fn run(
                 Some(_) | None => format!("{old} is at {}", newcomer.peer),
             };
             let newcomer = Some(newcomer.named(new.unwrap_or_else(|| old.clone())));
-            (MembersRequest { newcomer, force, ..ask(Change::Replace, old) }, wait, words)
+            (MembersRequest { newcomer, force, ..request_for(Change::Replace, old) }, wait, words)
         }
     };
     let members = change(client, request, wait).await?;
@@ -199,6 +195,10 @@ pub async fn run(
         format!("{moved}{}\n{}", tone(TextStyle::Good, &words), warnings(&members))
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn request_for(change: Change, member: String) -> MembersRequest {
+    MembersRequest { change: change.into(), member, ..MembersRequest::default() }
 }
 
 /// Makes one change, and warns if it has reset connections.

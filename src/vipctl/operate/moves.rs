@@ -64,16 +64,12 @@ pub(crate) fn waterfall(m: &Move) -> String {
         .filter_map(|(name, took)| Some((name, took.filter(|took| is_a_time(*took))?)))
         .collect();
     let total: f64 = phases.iter().map(|(_, took)| took).sum();
-    let column = |time: f64| match time / total {
-        share if share.is_finite() => (share * BAR_WIDTH as f64).round() as usize,
-        _ => 0,
-    };
     let mut begun = 0.0;
     let mut lines = String::new();
     for (name, took) in phases {
-        let start = column(begun).min(BAR_WIDTH - 1);
+        let start = bar_column(begun, total).min(BAR_WIDTH - 1);
         begun += took;
-        let length = column(begun).saturating_sub(start);
+        let length = bar_column(begun, total).saturating_sub(start);
         // If the phase is too short to fill one column, mark its position with a thin line.
         let bar = if length == 0 { "▏".into() } else { "█".repeat(length) };
         let rest = BAR_WIDTH.saturating_sub(start + length.max(1));
@@ -83,6 +79,13 @@ pub(crate) fn waterfall(m: &Move) -> String {
         lines.push_str(&format!("  {name:<8}{before}{bar}{after} {:>9}\n", ms(took)));
     }
     lines
+}
+
+fn bar_column(time: f64, total: f64) -> usize {
+    match time / total {
+        share if share.is_finite() => (share * BAR_WIDTH as f64).round() as usize,
+        _ => 0,
+    }
 }
 
 /// Writes a member's time with three decimals. Members leave out trailing zeros.

@@ -3,8 +3,8 @@
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use vipctl_common::error::{CliError, CliErrorKind};
 
-/// The signal handlers. A signal that arrives outside [`InterruptSignals::unless_received`] stays pending, and cancels the next
-/// call.
+/// The signal handlers. A signal that arrives outside [`InterruptSignals::unless_received`] stays pending,
+/// and cancels the next call.
 pub(crate) struct InterruptSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -15,15 +15,10 @@ pub(crate) struct InterruptSignals {
 impl InterruptSignals {
     /// `interrupted` is the error that a signal causes.
     pub(crate) fn catch(interrupted: CliError) -> Result<Self, CliError> {
-        let catch = |kind| {
-            signal(kind).map_err(|error| {
-                CliError::new(CliErrorKind::Failed, format!("cannot wait for ^C: {error}"), "try again")
-            })
-        };
         Ok(Self {
-            interrupt: catch(SignalKind::interrupt())?,
-            terminate: catch(SignalKind::terminate())?,
-            hangup: catch(SignalKind::hangup())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hangup: listen(SignalKind::hangup())?,
             interrupted,
         })
     }
@@ -39,4 +34,10 @@ impl InterruptSignals {
         }
         Err(self.interrupted.clone())
     }
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+    signal(kind).map_err(|error| {
+        CliError::new(CliErrorKind::Failed, format!("cannot wait for ^C: {error}"), "try again")
+    })
 }

@@ -34,14 +34,14 @@ pub(crate) async fn look(
             *session = Some(reached);
             Ok(FetchedStatus { status, cluster_error: None })
         }
-        Err(short) => {
+        Err(error) => {
             let Some(mut status) = reached.local.take() else {
-                return Err(short);
+                return Err(error);
             };
             let summary = format!("only {}'s own view", status.seen_by);
             status
-                .add_problem(Problem::new(problem::ProblemKind::OwnViewOnly, summary).because(&short.cause));
-            Ok(FetchedStatus { status, cluster_error: Some(short) })
+                .add_problem(Problem::new(problem::ProblemKind::OwnViewOnly, summary).because(&error.cause));
+            Ok(FetchedStatus { status, cluster_error: Some(error) })
         }
     }
 }
@@ -50,14 +50,9 @@ impl FetchedStatus {
     /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
     /// that message, so that a calling program receives exactly one value.
     pub(crate) fn finish(&self, output: OutputFormat) -> ExitCode {
-        let no_quorum = || {
-            let cause = format!("{} has no majority", self.status.cluster);
-            let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
-            CliError::new(CliErrorKind::NoQuorum, cause, next)
-        };
         let lacking = match &self.cluster_error {
-            Some(short) => Some(short.clone()),
-            None => (!self.status.has_quorum()).then(no_quorum),
+            Some(error) => Some(error.clone()),
+            None => (!self.status.has_quorum()).then(|| self.no_quorum_error()),
         };
         let Some(lacking) = lacking else {
             return ExitCode::SUCCESS;
@@ -66,5 +61,11 @@ impl FetchedStatus {
             console::report(&lacking, output);
         }
         lacking.kind.exit_code()
+    }
+
+    fn no_quorum_error(&self) -> CliError {
+        let cause = format!("{} has no majority", self.status.cluster);
+        let next = "run vipctl status on another member, to see whether only this one is cut off (RUNBOOK.md, \"No quorum\")";
+        CliError::new(CliErrorKind::NoQuorum, cause, next)
     }
 }

@@ -3,7 +3,7 @@
 //! A separate thread writes the lines. If the journal stalls, lines are dropped. Blocking on the log instead would stop
 //! the checker from reporting, which would make the member unhealthy.
 
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use serde::Serialize;
 use vipctl_common::console::{self, OutputFormat};
@@ -45,15 +45,7 @@ struct CheckResultOutput<'a> {
 impl CheckerLog {
     pub(super) fn start(output: OutputFormat) -> Result<Self, CliError> {
         let (lines, queue) = sync_channel(QUEUE_MAX);
-        let write = move || {
-            for line in queue {
-                match line {
-                    CheckerLogLine::Stdout(text) => console::say_last(&text),
-                    CheckerLogLine::Stderr(text) => console::complain(&text),
-                }
-            }
-        };
-        match std::thread::Builder::new().spawn(write) {
+        match std::thread::Builder::new().spawn(move || write_lines(queue)) {
             Ok(_) => Ok(Self { output, lines, state: None }),
             Err(error) => Err(CliError::new(
                 CliErrorKind::Failed,
@@ -89,6 +81,15 @@ impl CheckerLog {
     fn print_change(&mut self, state: CheckerState, line: CheckerLogLine) {
         if self.state.replace(state) != Some(state) {
             let _ = self.lines.try_send(line);
+        }
+    }
+}
+
+fn write_lines(queue: Receiver<CheckerLogLine>) {
+    for line in queue {
+        match line {
+            CheckerLogLine::Stdout(text) => console::say_last(&text),
+            CheckerLogLine::Stderr(text) => console::complain(&text),
         }
     }
 }

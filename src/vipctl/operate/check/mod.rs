@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::net::UnixStream;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use vipctl_admin_client::GlobalArguments;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::check_socket_beside;
@@ -55,11 +55,6 @@ pub struct CheckArguments {
 pub async fn run(global: &GlobalArguments, arguments: CheckArguments) -> Result<ExitCode, CliError> {
     let socket = socket(&global.endpoints)?;
     let command = CheckCommand::new(arguments.command)?;
-    let listen = |kind| {
-        signal(kind).map_err(|error| {
-            CliError::new(CliErrorKind::Failed, format!("cannot wait for signals: {error}"), "try again")
-        })
-    };
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut checker =
@@ -72,6 +67,12 @@ pub async fn run(global: &GlobalArguments, arguments: CheckArguments) -> Result<
         _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
         error = checker.run(&socket) => Err(error),
     }
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+    signal(kind).map_err(|error| {
+        CliError::new(CliErrorKind::Failed, format!("cannot wait for signals: {error}"), "try again")
+    })
 }
 
 /// Returns the path of the member's socket for checkers. `endpoints` must be a single `unix:` endpoint.

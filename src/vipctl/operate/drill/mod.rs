@@ -126,11 +126,14 @@ pub async fn run(
         OutputFormat::Table if !legs.is_empty() => console::print(&table(&legs, is_elastic_ip))?,
         OutputFormat::Json | OutputFormat::Table => {}
     }
-    // Moving an Elastic IP always resets connections, so in that case only require that packets reach the new member.
-    let is_clean = |leg: &DrillLeg| {
-        leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0)
-    };
-    outcome.map(|()| if legs.iter().all(is_clean) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    outcome?;
+    let are_all_clean = legs.iter().all(|leg| is_clean(leg, is_elastic_ip));
+    Ok(if are_all_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Moving an Elastic IP always resets connections, so in that case only require that packets reach the new member.
+fn is_clean(leg: &DrillLeg, is_elastic_ip: bool) -> bool {
+    leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0)
 }
 
 /// Returns the address that the drill connects to, and whether it is an Elastic IP.
@@ -192,23 +195,7 @@ fn table(legs: &[DrillLeg], is_elastic_ip: bool) -> String {
     let heads = ["NEW", "FAILED", "SLOWEST MS", "HELD", "BROKEN", "RESET", "HUNG", "EC2 MS", "ROUTE LAG MS"];
     let columns: Vec<TableColumn> =
         [TableColumn::left("MOVE")].into_iter().chain(heads.map(TableColumn::right)).collect();
-    let row = |DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, .. }: &DrillLeg| {
-        vec![
-            render::clean(&format!("{} -> {}", moved.from.as_deref().unwrap_or_default(), moved.to)),
-            (seen.new_answered + seen.new_failed).to_string(),
-            seen.new_failed.to_string(),
-            format!("{:.0}", seen.slowest_ms),
-            (seen.held_kept + seen.held_broken).to_string(),
-            seen.held_broken.to_string(),
-            seen.held_reset.to_string(),
-            seen.held_hung.to_string(),
-            ec2_ms.map_or("-".to_owned(), |ms| format!("{ms:.0}")),
-            route_lag_ms.map_or(if *has_followed { "-" } else { "not within --wait" }.to_owned(), |ms| {
-                ms.to_string()
-            }),
-        ]
-    };
-    let mut text = render::table(&columns, legs.iter().map(row));
+    let mut text = render::table(&columns, legs.iter().map(leg_row));
     let closed: u64 = legs.iter().map(|leg| leg.seen.held_closed).sum();
     if closed > 0 {
         text += &format!(
@@ -225,6 +212,23 @@ fn table(legs: &[DrillLeg], is_elastic_ip: bool) -> String {
         text += &format!("{}\n", cause.explanation);
     }
     text
+}
+
+fn leg_row(leg: &DrillLeg) -> Vec<String> {
+    let DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, .. } = leg;
+    vec![
+        render::clean(&format!("{} -> {}", moved.from.as_deref().unwrap_or_default(), moved.to)),
+        (seen.new_answered + seen.new_failed).to_string(),
+        seen.new_failed.to_string(),
+        format!("{:.0}", seen.slowest_ms),
+        (seen.held_kept + seen.held_broken).to_string(),
+        seen.held_broken.to_string(),
+        seen.held_reset.to_string(),
+        seen.held_hung.to_string(),
+        ec2_ms.map_or("-".to_owned(), |ms| format!("{ms:.0}")),
+        route_lag_ms
+            .map_or(if *has_followed { "-" } else { "not within --wait" }.to_owned(), |ms| ms.to_string()),
+    ]
 }
 
 fn interrupted() -> CliError {

@@ -58,11 +58,9 @@ async fn until_steady_at(drill: &FailoverDrill<'_>, to: &str) -> Option<Move> {
     let mut session = None;
     loop {
         let status = view::look(drill.client, &mut session).await.ok()?.status;
-        let is_denied = |problem: &Problem| {
-            problem.kind() == problem::ProblemKind::PermissionDenied
-                && problem.members.iter().any(|name| name == to)
-        };
-        if status.owner.as_deref() != Some(to) || status.problem_details.iter().any(is_denied) {
+        if status.owner.as_deref() != Some(to)
+            || status.problem_details.iter().any(|problem| denies_permission(problem, to))
+        {
             return None;
         }
         if status.state() == ClusterState::Steady {
@@ -70,4 +68,9 @@ async fn until_steady_at(drill: &FailoverDrill<'_>, to: &str) -> Option<Move> {
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+fn denies_permission(problem: &Problem, member: &str) -> bool {
+    problem.kind() == problem::ProblemKind::PermissionDenied
+        && problem.members.iter().any(|name| name == member)
 }

@@ -167,23 +167,26 @@ async fn moves_since(client: &ClusterClient, known: &[Move]) -> (Vec<Move>, Opti
 
 /// `attempts` are in the order of their start.
 fn gaps(attempts: &[DrillConnectionAttempt], ended: Instant, clock: &WallClockAnchor) -> Vec<ServiceGap> {
-    let is_prompt =
-        |attempt: &DrillConnectionAttempt| matches!(attempt.result, Ok(took) if took < SYN_RETRANSMISSION);
-    let gap = |run: &[DrillConnectionAttempt]| {
-        // Each run ends with the prompt connection that closes it, except for the last one.
-        let next = run.last().filter(|last| is_prompt(last));
-        let missed = run.get(..run.len() - usize::from(next.is_some()))?;
-        let began = missed.first()?.began;
-        let failed = missed.iter().filter(|attempt| attempt.result.is_err()).count() as u64;
-        Some(ServiceGap {
-            at: clock.rfc3339(began),
-            ms: next.map_or(ended, |next| next.began).saturating_duration_since(began).as_millis(),
-            is_open: next.is_none(),
-            failed,
-            slow: missed.len() as u64 - failed,
-        })
-    };
-    attempts.split_inclusive(is_prompt).filter_map(gap).collect()
+    attempts.split_inclusive(is_prompt).filter_map(|run| gap_in(run, ended, clock)).collect()
+}
+
+fn gap_in(run: &[DrillConnectionAttempt], ended: Instant, clock: &WallClockAnchor) -> Option<ServiceGap> {
+    // Each run ends with the prompt connection that closes it, except for the last one.
+    let next = run.last().filter(|last| is_prompt(last));
+    let missed = run.get(..run.len() - usize::from(next.is_some()))?;
+    let began = missed.first()?.began;
+    let failed = missed.iter().filter(|attempt| attempt.result.is_err()).count() as u64;
+    Some(ServiceGap {
+        at: clock.rfc3339(began),
+        ms: next.map_or(ended, |next| next.began).saturating_duration_since(began).as_millis(),
+        is_open: next.is_none(),
+        failed,
+        slow: missed.len() as u64 - failed,
+    })
+}
+
+fn is_prompt(attempt: &DrillConnectionAttempt) -> bool {
+    matches!(attempt.result, Ok(took) if took < SYN_RETRANSMISSION)
 }
 
 /// `fates` are in the order of their time.

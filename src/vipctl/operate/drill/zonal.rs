@@ -74,10 +74,9 @@ async fn serving_member(
     from: Option<String>,
 ) -> Result<String, CliError> {
     let routes = routes(drill, status);
-    // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
-    let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
     let mut assignees = members(routes.iter());
-    assignees.retain(|name| !is_drained(name));
+    // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
+    assignees.retain(|name| !member_of(status, name).is_some_and(|member| member.drained));
     let holder = holder_of_own_connection(drill).await;
     if let Some((from, holder)) = from.as_ref().zip(holder.as_ref())
         && from != holder
@@ -103,22 +102,24 @@ async fn serving_member(
                 clients.finish().await;
                 assignees.retain(|name| has_traffic(&busy, name));
             }
-            if let [name] = Vec::from_iter(assignees)[..] {
+            let assignees: Vec<&str> = assignees.into_iter().collect();
+            if let [name] = assignees[..] {
                 return Ok(name.to_owned());
             }
             "vipctl cannot tell which member serves this host".to_owned()
         }
     };
-    let in_words = |route: &Route| {
-        let zone = route.zone.as_ref().map_or_default(|zone| format!(" in {zone}"));
-        format!("{} for {}{zone}", route.member.as_deref().unwrap_or("nobody"), route.route_table)
-    };
-    let choices: Vec<String> = routes.iter().map(in_words).collect();
+    let choices: Vec<String> = routes.iter().map(describe_assignment).collect();
     Err(CliError::new(
         CliErrorKind::Usage,
         cause,
         format!("name this host's member with --from: {}", choices.join(", ")),
     ))
+}
+
+fn describe_assignment(route: &Route) -> String {
+    let zone = route.zone.as_ref().map_or_default(|zone| format!(" in {zone}"));
+    format!("{} for {}{zone}", route.member.as_deref().unwrap_or("nobody"), route.route_table)
 }
 
 struct ZonalDrill<'a> {
@@ -258,7 +259,8 @@ impl ZonalDrill<'_> {
 
     fn assignees_of(&self, resources: &[String], status: &Status) -> String {
         let meant = routes(self.drill, status).iter().filter(|route| resources.contains(&route.route_table));
-        Vec::from_iter(members(meant)).join(",")
+        let names: Vec<&str> = members(meant).into_iter().collect();
+        names.join(",")
     }
 
     fn is_in_sync(&self, status: &Status) -> bool {

@@ -161,7 +161,8 @@ impl VrrpStateWatcher<'_> {
                 Ok(seen) => {
                     answers = true;
                     said.clear();
-                    (cluster, priority) = (seen.cluster, seen.priority);
+                    cluster = seen.cluster;
+                    priority = seen.priority;
                     states.changes(seen.observation, &seen.moves)
                 }
                 Err(error) => {
@@ -256,8 +257,8 @@ impl VrrpStateWatcher<'_> {
             ))?,
             OutputFormat::Json => console::print(&json::line(&change)?)?,
         }
-        let four = [kind.to_owned(), name.to_owned(), state.into_str().to_owned(), priority.to_string()];
-        self.calls.send(NotifyCall { state, arguments: four }).await.map_err(|_| {
+        let arguments = [kind.to_owned(), name.to_owned(), state.into_str().to_owned(), priority.to_string()];
+        self.calls.send(NotifyCall { state, arguments }).await.map_err(|_| {
             let next = "report this as a bug, and start vipctl follow again";
             CliError::new(CliErrorKind::Failed, "the scripts are no longer run", next)
         })
@@ -283,8 +284,6 @@ fn is_replaced(status: &Status, own: &Member) -> bool {
 }
 
 fn state(status: &Status, own: Option<&Member>) -> VrrpState {
-    let is_unfit =
-        |m: &Member| m.health() == HealthState::Unhealthy || (!m.not_eligible.is_empty() && !m.witness);
     if status.owner.as_deref() == Some(&*status.seen_by) && !own.is_some_and(|own| is_replaced(status, own)) {
         VrrpState::Master
     } else if own.is_some_and(is_unfit) {
@@ -292,4 +291,8 @@ fn state(status: &Status, own: Option<&Member>) -> VrrpState {
     } else {
         VrrpState::Backup
     }
+}
+
+fn is_unfit(m: &Member) -> bool {
+    m.health() == HealthState::Unhealthy || (!m.not_eligible.is_empty() && !m.witness)
 }

@@ -65,22 +65,23 @@ impl NotifyScripts {
         state: Option<VrrpState>,
         text: &str,
     ) -> Result<(), CliError> {
-        let wrong = |cause: String, next: &str| {
-            CliError::new(CliErrorKind::Usage, format!("{option}: {cause}"), next)
-        };
         let words = split_command(text).map_err(|error| {
-            wrong(error.to_string(), "write a program and its arguments as in keepalived.conf")
+            usage_error(option, error.to_string(), "write a program and its arguments as in keepalived.conf")
         })?;
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
         let path = Path::new(&program);
         if !path.is_absolute() {
-            return Err(wrong(format!("{program} is not a full path"), "name the program from / on"));
+            return Err(usage_error(
+                option,
+                format!("{program} is not a full path"),
+                "name the program from / on",
+            ));
         }
         let is_program = path.is_file() && access(path, Access::EXEC_OK).is_ok();
         if !is_program {
             let cause = format!("{program} is not a program that this user may run");
-            return Err(wrong(cause, "correct the path, or its owner and mode (chmod 755)"));
+            return Err(usage_error(option, cause, "correct the path, or its owner and mode (chmod 755)"));
         }
         let script = NotifyScript { option, program, arguments: words.collect() };
         match state {
@@ -92,18 +93,18 @@ impl NotifyScripts {
 
     /// Runs the scripts for each change, one after the other.
     pub(super) async fn run_all(self, mut waiting: Receiver<NotifyCall>) {
-        while let Some(NotifyCall { state, arguments: four }) = waiting.recv().await {
-            self.run(state, &four).await;
+        while let Some(NotifyCall { state, arguments }) = waiting.recv().await {
+            self.run(state, &arguments).await;
         }
     }
 
     /// Runs the scripts for `state`. The generic `--notify` script runs last, as in keepalived.
-    async fn run(&self, state: VrrpState, four: &[String; 4]) {
+    async fn run(&self, state: VrrpState, arguments: &[String; 4]) {
         for (_, script) in self.of_state.iter().filter(|(of, _)| *of == state) {
             self.run_one(script, &[], state).await;
         }
         if let Some(script) = &self.of_all {
-            self.run_one(script, four, state).await;
+            self.run_one(script, arguments, state).await;
         }
     }
 
@@ -115,6 +116,10 @@ impl NotifyScripts {
             console::report(&CliError::new(CliErrorKind::Failed, cause, next), OutputFormat::Table);
         }
     }
+}
+
+fn usage_error(option: &str, cause: String, next: &str) -> CliError {
+    CliError::new(CliErrorKind::Usage, format!("{option}: {cause}"), next)
 }
 
 impl NotifyScript {

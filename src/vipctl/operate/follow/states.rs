@@ -25,7 +25,7 @@ pub(super) struct VrrpObservation {
     pub has_vip: bool,
 }
 
-/// A past move. `to_it` is true if the VIP moved to the member that `vipctl follow` is polling.
+/// A past move. `is_to_member` is true if the VIP moved to the member that `vipctl follow` is polling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PastMove {
     pub epoch: u64,
@@ -36,8 +36,8 @@ pub(super) struct PastMove {
 #[derive(Default, Debug)]
 pub(super) struct VrrpStateTracker {
     last_reported: Option<VrrpObservation>,
-    /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
-    /// epoch has been reported or predates this process. On a new host the flag starts as false. That host's log
+    /// Whether the epoch in `last_reported` is a valid baseline for detecting missed moves. It is valid if every move up
+    /// to that epoch has been reported or predates this process. On a new host the flag starts as false. That host's log
     /// later fills with old moves that involve its member name. Those moves must not be reported as missed.
     has_base: bool,
 }
@@ -51,12 +51,12 @@ impl VrrpStateTracker {
     /// Returns true if the last reported epoch is newer than `now.epoch`. This happens when a member has restarted and
     /// has not read its log yet.
     pub(super) fn are_newer(&self, now: VrrpObservation) -> bool {
-        self.last_reported.is_some_and(|told| told.epoch > now.epoch)
+        self.last_reported.is_some_and(|reported| reported.epoch > now.epoch)
     }
 
     /// The base epoch: moves after it have not been reported yet.
     fn base(&self) -> Option<u64> {
-        if self.has_base { self.last_reported.map(|told| told.epoch) } else { None }
+        if self.has_base { self.last_reported.map(|reported| reported.epoch) } else { None }
     }
 
     /// Returns the states that the member has entered since the last report, oldest first. On the first call, or
@@ -67,7 +67,7 @@ impl VrrpStateTracker {
         // Distrust MASTER from a member that has not caught up. Its log may be stale after a restart, and another
         // member may have taken over.
         let is_doubtful = now.state == VrrpState::Master && !now.is_current;
-        let Some(told) = self.last_reported else {
+        let Some(reported) = self.last_reported else {
             let state = if is_doubtful && !now.has_vip { VrrpState::Backup } else { now.state };
             self.last_reported = Some(VrrpObservation { state, ..now });
             return vec![state];
@@ -76,7 +76,7 @@ impl VrrpStateTracker {
         let mut missed: Vec<_> = moves.iter().filter(is_new).collect();
         missed.sort_by_key(|m| m.epoch);
         let mut changes = Vec::new();
-        let mut last = told.state;
+        let mut last = reported.state;
         for passed in missed {
             let next = match (passed.is_to_member, last) {
                 (true, _) => VrrpState::Master,
@@ -102,10 +102,10 @@ impl VrrpStateTracker {
 
     /// Records that the member is unresponsive. Returns FAULT, or `None` if the state was already FAULT.
     pub(super) fn silent(&mut self) -> Option<VrrpState> {
-        let epoch = self.last_reported.map_or(0, |told| told.epoch);
+        let epoch = self.last_reported.map_or(0, |reported| reported.epoch);
         let now = VrrpObservation { state: VrrpState::Fault, epoch, is_current: false, has_vip: false };
-        let told = self.last_reported.replace(now);
-        (told.map(|told| told.state) != Some(VrrpState::Fault)).then_some(VrrpState::Fault)
+        let reported = self.last_reported.replace(now);
+        (reported.map(|reported| reported.state) != Some(VrrpState::Fault)).then_some(VrrpState::Fault)
     }
 }
 

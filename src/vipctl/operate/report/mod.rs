@@ -148,17 +148,9 @@ pub async fn run(global: &GlobalArguments, arguments: &BugReportArguments) -> Re
 
 async fn collect(global: &GlobalArguments, config: &Path) -> Vec<BugReportFile> {
     let program = std::env::current_exe().unwrap_or_else(|_| "vipctl".into());
-    let question = |(file, words): (&'static str, &[&str])| {
-        let mut command = Command::new(&program);
-        command.args(words).args(connection(global));
-        (file, command)
-    };
-    let of_host = |(file, words): (&'static str, &[&str])| {
-        let mut command = Command::new(words.first().unwrap_or(&""));
-        command.args(words.iter().skip(1));
-        (file, command)
-    };
-    let commands = QUESTIONS.map(question).into_iter().chain(COMMANDS.map(of_host));
+    let questions = QUESTIONS.map(|(file, words)| (file, vipctl_command(&program, words, global)));
+    let host_commands = COMMANDS.map(|(file, words)| (file, host_command(words)));
+    let commands = questions.into_iter().chain(host_commands);
     let mut parts = join_all(commands.map(async |(file, command)| (file, output_of(command).await))).await;
     let loaded = Config::load(config).map_err(|error| error.to_string());
     parts.push((
@@ -170,6 +162,18 @@ async fn collect(global: &GlobalArguments, config: &Path) -> Vec<BugReportFile> 
     parts.push(("version-system.txt", read(Path::new("/etc/os-release")).await));
     parts.push(("version-vipctl.txt", Ok(format!("vipctl {}\n", vipd_api::LONG_VERSION))));
     parts
+}
+
+fn vipctl_command(program: &Path, words: &[&str], global: &GlobalArguments) -> Command {
+    let mut command = Command::new(program);
+    command.args(words).args(connection(global));
+    command
+}
+
+fn host_command(words: &[&str]) -> Command {
+    let mut command = Command::new(words.first().unwrap_or(&""));
+    command.args(words.iter().skip(1));
+    command
 }
 
 /// Returns the options that a vipctl child process needs to connect to the same member.

@@ -52,17 +52,18 @@ impl SecretScrubber {
     pub(super) fn scrub(&self, text: &str) -> String {
         let text = self.external_id.as_ref().map_or_else(|| text.to_owned(), |id| text.replace(id, REMOVED));
         let mut is_in_key = false;
-        let scrub_line = |line: &str| {
+        let mut scrubbed = String::new();
+        for line in text.lines() {
             is_in_key |= line.contains("-----BEGIN") && line.contains("PRIVATE KEY");
-            let scrubbed = if is_in_key {
-                REMOVED.to_owned()
+            if is_in_key {
+                scrubbed.push_str(REMOVED);
             } else {
-                without_tokens(&without_url_secrets(&unlabelled(line)))
-            };
+                scrubbed.push_str(&without_tokens(&without_url_secrets(&unlabelled(line))));
+            }
+            scrubbed.push('\n');
             is_in_key &= !line.contains("-----END");
-            scrubbed + "\n"
-        };
-        text.lines().map(scrub_line).collect()
+        }
+        scrubbed
     }
 }
 
@@ -117,11 +118,16 @@ fn without_url_secrets(line: &str) -> String {
 
 fn without_tokens(line: &str) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/".contains(c);
-    let scrub = |piece: &str| {
+    let mut scrubbed = String::new();
+    for piece in line.split_inclusive(is_separator) {
         let word = piece.trim_end_matches(is_separator);
-        if is_token(word) { piece.replacen(word, REMOVED, 1) } else { piece.to_owned() }
-    };
-    line.split_inclusive(is_separator).map(scrub).collect()
+        if is_token(word) {
+            scrubbed.push_str(&piece.replacen(word, REMOVED, 1));
+        } else {
+            scrubbed.push_str(piece);
+        }
+    }
+    scrubbed
 }
 
 fn is_token(word: &str) -> bool {

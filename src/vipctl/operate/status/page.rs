@@ -132,18 +132,14 @@ fn covers(earlier: &Problem, later: &Problem) -> bool {
 /// Renders the first line of the status. If the line would wrap, the epoch, the term and the leader are dropped in that
 /// order until it fits. This lets the problems start on the second line.
 fn headline(status: &Status, width: TerminalWidth) -> String {
-    let named = |word: &str, name: Option<&str>| match name {
-        Some(name) => format!("{} {}", tone(TextStyle::Dim, word), clean(name)),
-        None => format!("{} {}", tone(TextStyle::Dim, word), tone(TextStyle::Bad, "none")),
-    };
     let details = [
-        named("leader", status.leader.as_deref()),
-        named("term", Some(&status.term.to_string())),
-        named("epoch", Some(&status.epoch.to_string())),
+        labelled("leader", status.leader.as_deref()),
+        labelled("term", Some(&status.term.to_string())),
+        labelled("epoch", Some(&status.epoch.to_string())),
     ];
     let mut parts = vec![
         format!("{}  {}", tone(TextStyle::Bold, &status.cluster), state(&status.state)),
-        named("owner", status.owner.as_deref()),
+        labelled("owner", status.owner.as_deref()),
     ];
     parts.extend_from_slice(&details);
     if !status.clients.is_empty() {
@@ -156,13 +152,13 @@ fn headline(status: &Status, width: TerminalWidth) -> String {
         parts.insert(1, format!("{} {clients}", tone(TextStyle::Dim, "clients")));
     }
     if is_zonal(status) {
-        parts.push(named("routing", Some(&status.routing)));
+        parts.push(labelled("routing", Some(&status.routing)));
     }
     if status.route_repairs > 0 {
-        parts.push(named("repairs", Some(&status.route_repairs.to_string())));
+        parts.push(labelled("repairs", Some(&status.route_repairs.to_string())));
     }
     if !status.seen_by.is_empty() {
-        parts.push(named("seen by", Some(&status.seen_by)));
+        parts.push(labelled("seen by", Some(&status.seen_by)));
     }
     for detail in details.iter().rev() {
         if !width.fits(&parts.join("   ")) {
@@ -170,6 +166,13 @@ fn headline(status: &Status, width: TerminalWidth) -> String {
         }
     }
     parts.join("   ")
+}
+
+fn labelled(word: &str, name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("{} {}", tone(TextStyle::Dim, word), clean(name)),
+        None => format!("{} {}", tone(TextStyle::Dim, word), tone(TextStyle::Bad, "none")),
+    }
 }
 
 /// Returns the cluster's `state`, coloured by severity.
@@ -195,7 +198,7 @@ fn member_table(status: &Status, problems: &[Problem], width: TerminalWidth) -> 
         TableColumn::left("ENI"),
         TableColumn::left("VERSION"),
     ];
-    let mut rows = Vec::from_iter(status.members.iter().map(|m| member_row(status, m)));
+    let mut rows: Vec<_> = status.members.iter().map(|m| member_row(status, m)).collect();
     if status.members.iter().any(|m| m.haproxy_checksum().is_some()) {
         columns.push(TableColumn::left("HAPROXY.CFG"));
         for (row, member) in rows.iter_mut().zip(&status.members) {
@@ -289,30 +292,31 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     if m.quarantined && m.reachable {
         notes.push("has just started: cannot become the owner yet".to_owned());
     }
-    let is_named = |kinds: &[problem::ProblemKind]| {
-        problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
-    };
     if let Some(ms) = m.silent_ms
-        && !is_named(&[problem::ProblemKind::Silent])
+        && !has_problem(m, problems, &[problem::ProblemKind::Silent])
     {
         notes.push(format!("silent for {} s", ms / 1000));
     }
-    let has_reason = is_named(&[
-        problem::ProblemKind::Unhealthy,
-        problem::ProblemKind::HealthUnknown,
-        problem::ProblemKind::Silent,
-    ]);
+    let has_reason = has_problem(
+        m,
+        problems,
+        &[problem::ProblemKind::Unhealthy, problem::ProblemKind::HealthUnknown, problem::ProblemKind::Silent],
+    );
     if !m.health_reason.is_empty() && !has_reason && m.silent_ms.is_none() {
         notes.push(m.health_reason.clone());
     }
     if !m.not_eligible.is_empty()
         && !m.witness
         && !m.drained
-        && !is_named(&[problem::ProblemKind::NotEligible])
+        && !has_problem(m, problems, &[problem::ProblemKind::NotEligible])
     {
         notes.push(format!("is not allowed to become the owner: {}", m.not_eligible));
     }
     notes
+}
+
+fn has_problem(m: &Member, problems: &[Problem], kinds: &[problem::ProblemKind]) -> bool {
+    problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
 }
 
 /// Renders a table with one row per route and per Elastic IP.
@@ -320,10 +324,11 @@ pub(crate) fn route_table(status: &Status) -> String {
     if routes(status).next().is_none() {
         return "no routes known\n".into();
     }
-    let row = |(vip, route): (&VipRoutes, &Route)| {
-        [vec![clean(&vip.address), clean(&route.route_table)], route_cells(status, route)].concat()
-    };
-    render::table(&route_columns(status), routes(status).map(row))
+    render::table(&route_columns(status), routes(status).map(|(vip, route)| route_row(status, vip, route)))
+}
+
+fn route_row(status: &Status, vip: &VipRoutes, route: &Route) -> Vec<String> {
+    [vec![clean(&vip.address), clean(&route.route_table)], route_cells(status, route)].concat()
 }
 
 /// Renders a table in which equal routes share a row. Routes that are out of sync come first, because the table may be
@@ -333,21 +338,25 @@ fn folded_route_table(status: &Status, width: TerminalWidth) -> String {
         fold::groups(routes(status), |(vip, route)| (vip.allocation.is_some(), route_cells(status, route)));
     groups.sort_by_key(|group| group.iter().all(|(_, route)| route.in_sync));
     let left_out: usize = groups.iter().skip(ROUTE_ROWS_MAX).map(Vec::len).sum();
-    let row = |group: &Vec<(&VipRoutes, &Route)>| {
-        let mut row = vec![
-            first_and_count(group.iter().map(|(vip, _)| &vip.address)),
-            first_and_count(group.iter().map(|(_, route)| &route.route_table)),
-        ];
-        row.extend(group.iter().take(1).flat_map(|(_, route)| route_cells(status, route)));
-        row.push(group.len().to_string());
-        row
-    };
     let mut columns = route_columns(status);
     columns.push(TableColumn::right("ROUTES"));
-    let table = render::table(&columns, groups.iter().take(ROUTE_ROWS_MAX).map(row));
+    let table = render::table(
+        &columns,
+        groups.iter().take(ROUTE_ROWS_MAX).map(|group| folded_route_row(status, group)),
+    );
     let more = if left_out > 0 { format!(", and {left_out} more are not shown") } else { String::new() };
     let note = format!("equal routes share a row{more}; vipctl routes lists all {}", routes(status).count());
     table + &width.paragraph("  ", &tone(TextStyle::Dim, &note))
+}
+
+fn folded_route_row(status: &Status, group: &[(&VipRoutes, &Route)]) -> Vec<String> {
+    let mut row = vec![
+        first_and_count(group.iter().map(|(vip, _)| &vip.address)),
+        first_and_count(group.iter().map(|(_, route)| &route.route_table)),
+    ];
+    row.extend(group.iter().take(1).flat_map(|(_, route)| route_cells(status, route)));
+    row.push(group.len().to_string());
+    row
 }
 
 /// Formats the distinct `names` as in `rtb-0a and 16 more`.
@@ -393,24 +402,29 @@ fn route_cells(status: &Status, route: &Route) -> Vec<String> {
 
 /// Renders the routes' errors, which are listed below the table. Omits those that `problems` already reports.
 pub(crate) fn route_errors(status: &Status, problems: &[Problem]) -> String {
-    let is_named =
-        |route: &Route| !route.in_sync && problems.iter().any(|p| p.resources.contains(&route.route_table));
     let mut seen = BTreeSet::new();
     let failing = routes(status)
         .map(|(_, route)| route)
-        .filter(|route| !route.error.is_empty() && !is_named(route))
+        .filter(|route| !route.error.is_empty() && !is_named_by_problem(route, problems))
         // Name a table once, even if the routes of several VIPs fail there.
         .filter(|&route| seen.insert((&route.route_table, &route.error)));
-    let error = |route: &Route, tables: &NameList| {
-        Some(Problem::new(problem::ProblemKind::Other, tables.to_string()).because_of(&route.explain_error()))
-    };
     let mut lines = String::new();
-    for error in per_resource(failing, |route| &route.route_table, error) {
+    let errors =
+        per_resource(failing, |route| &route.route_table, |route, tables| Some(route_error(route, tables)));
+    for error in errors {
         if !problems.iter().any(|problem| problem.shares_cause_with(&error)) {
             lines.push_str(&TerminalWidth::of_stdout().paragraph("  ", &tone(TextStyle::Bad, &error.line())));
         }
     }
     lines
+}
+
+fn route_error(route: &Route, tables: &NameList) -> Problem {
+    Problem::new(problem::ProblemKind::Other, tables.to_string()).because_of(&route.explain_error())
+}
+
+fn is_named_by_problem(route: &Route, problems: &[Problem]) -> bool {
+    !route.in_sync && problems.iter().any(|p| p.resources.contains(&route.route_table))
 }
 
 #[cfg(test)]

@@ -148,11 +148,12 @@ impl BackendStatusRow {
 fn shortened(name: &str) -> String {
     let name: Vec<char> = clean(name).chars().collect();
     if name.len() <= NAME_MAX {
-        return String::from_iter(name);
+        return name.into_iter().collect();
     }
     let kept = (NAME_MAX - "...".len()) / 2;
-    let start = String::from_iter(name.iter().take(kept));
-    format!("{start}...{}", String::from_iter(name.iter().skip(name.len() - kept)))
+    let start: String = name.iter().take(kept).collect();
+    let end: String = name.iter().skip(name.len() - kept).collect();
+    format!("{start}...{end}")
 }
 
 impl BackendStatusCell {

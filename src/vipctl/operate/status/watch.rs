@@ -96,9 +96,10 @@ impl LastPrintedStatus {
                 console::redraw(&page)
             }
             WatchOutputMode::Lines => {
-                let lines = |view: FetchedStatus| (line(&lasting(&view.status)), short_line(&view.status));
-                let twice = |error: &CliError| (error_line(error), error_line(error));
-                let (key, line) = look.map_or_else(|error| twice(&error), lines);
+                let (key, line) = match look {
+                    Ok(view) => (line(&lasting(&view.status)), short_line(&view.status)),
+                    Err(error) => (error_line(&error), error_line(&error)),
+                };
                 self.print_if_new(key, &line)
             }
             WatchOutputMode::JsonLines => match look {
@@ -157,7 +158,8 @@ fn lasting(status: &Status) -> Status {
         member.silent_ms = member.silent_ms.map(|_| 0);
         member.rights.iter_mut().for_each(|right| right.age_ms = 0);
         for frontend in member.rejections.iter_mut().flat_map(|all| &mut all.failing_frontends) {
-            (frontend.requests, frontend.failed) = (0, 0);
+            frontend.requests = 0;
+            frontend.failed = 0;
         }
         if let Some(relay) = &mut member.relay {
             relay.ends_in_s = relay.ends_in_s.map(|_| 0);
@@ -166,7 +168,8 @@ fn lasting(status: &Status) -> Status {
     status.vips.iter_mut().flat_map(|vip| &mut vip.routes).for_each(|route| route.outdated_read_ms = None);
     status.waiting.iter_mut().for_each(|w| w.left_ms = 0);
     let problems = std::mem::take(&mut status.problem_details);
-    (status.problems, status.warnings) = Default::default();
+    status.problems.clear();
+    status.warnings.clear();
     for mut problem in problems {
         problem.summary = format!("{} {:?} {:?}", problem.key, problem.members, problem.resources);
         status.add_problem(problem);

@@ -10,11 +10,7 @@ use vipd_model::RouteKey;
 
 /// Returns a warning if a required backend runs on backup servers on the member `to`, but not on `from`.
 pub fn on_move(status: &proto::Status, from: &str, to: &str) -> Option<String> {
-    let on_backups = |name: &str| {
-        let backends = status.members.iter().find(|m| m.name == name)?.backends.as_ref()?;
-        Some(BTreeSet::from_iter(&backends.on_backups))
-    };
-    let worse = &on_backups(to)? - &on_backups(from).unwrap_or_default();
+    let worse = &backends_on_backups(status, to)? - &backends_on_backups(status, from).unwrap_or_default();
     let names = NameList::of(&worse);
     (!worse.is_empty()).then(|| {
         let subject = names.pick("backend", "backends");
@@ -23,12 +19,18 @@ pub fn on_move(status: &proto::Status, from: &str, to: &str) -> Option<String> {
     })
 }
 
+fn backends_on_backups<'a>(status: &'a proto::Status, name: &str) -> Option<BTreeSet<&'a String>> {
+    let backends = status.members.iter().find(|m| m.name == name)?.backends.as_ref()?;
+    Some(backends.on_backups.iter().collect())
+}
+
 /// The warnings for the routes that have got another member between two statuses.
 pub fn on_moves(before: &proto::Status, after: &proto::Status) -> Vec<String> {
     let former = assignees(before);
     let present = assignees(after);
     let moved = former.iter().filter_map(|(route, from)| Some((*from, *present.get(route)?)));
-    BTreeSet::from_iter(moved).into_iter().filter_map(|(from, to)| on_move(before, from, to)).collect()
+    let moves: BTreeSet<_> = moved.collect();
+    moves.into_iter().filter_map(|(from, to)| on_move(before, from, to)).collect()
 }
 
 fn assignees(status: &proto::Status) -> BTreeMap<RouteKey, &str> {

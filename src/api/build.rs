@@ -23,10 +23,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// ` (COMMIT)` for a release build in a git checkout. Other builds name none, or each commit would compile them again.
 fn commit() -> Option<String> {
-    let git = |arguments: &[&str]| {
-        let output = std::process::Command::new("git").args(arguments).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
     // The simulation is built with a wrapper, and the fuzz targets with a flag.
     let is_for_tests =
         ["RUSTC_WORKSPACE_WRAPPER", "CARGO_CFG_FUZZING"].iter().any(|name| std::env::var_os(name).is_some());
@@ -38,4 +34,9 @@ fn commit() -> Option<String> {
     }
     println!("cargo:rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
     Some(format!(" ({})", git(&["rev-parse", "--short=12", "HEAD"])?))
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = std::process::Command::new("git").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -146,17 +146,13 @@ pub fn differing_cas(members: &[proto::Member]) -> Option<Problem> {
 /// omitted, because they depend on the host. A URL's query string is omitted because it may contain a secret.
 pub fn health_settings(config: &Config) -> Vec<String> {
     let health = &config.health;
-    let timings = |interval: Duration, timeout: Duration, fall: u32, rise: u32| {
-        let interval = interval.as_millis();
-        let timeout = timeout.as_millis();
-        format!("interval_ms = {interval}, timeout_ms = {timeout}, fall = {fall}, rise = {rise}")
-    };
     let mut all = vec![timings(health.interval, health.timeout, health.fall, health.rise)];
     if health.haproxy_socket.is_some() {
         all.push(format!("haproxy_socket with haproxy_serving = {}", health.haproxy_serving));
     }
     if !health.required_backends.is_empty() {
-        all.push(truncate(&format!("required_backends = {:?}", Vec::from_iter(&health.required_backends))));
+        let backends: Vec<_> = health.required_backends.iter().collect();
+        all.push(truncate(&format!("required_backends = {backends:?}")));
     }
     if let Some(url) = health.http.as_deref().and_then(|url| url.parse::<Uri>().ok()) {
         all.push(truncate(&format!("http = \"http://HOST:{}{}\"", url.port_u16().unwrap_or(80), url.path())));
@@ -164,7 +160,8 @@ pub fn health_settings(config: &Config) -> Vec<String> {
     let ports = health.tcp.iter().filter_map(|address| address.rsplit(':').next());
     all.extend(ports.map(|port| format!("tcp = \"HOST:{port}\"")));
     if !health.service_ports.is_empty() {
-        all.push(truncate(&format!("service_ports = {:?}", Vec::from_iter(&health.service_ports))));
+        let ports: Vec<_> = health.service_ports.iter().collect();
+        all.push(truncate(&format!("service_ports = {ports:?}")));
     }
     all.extend(health.checks.iter().map(|check| {
         format!(
@@ -174,6 +171,12 @@ pub fn health_settings(config: &Config) -> Vec<String> {
         )
     }));
     all
+}
+
+fn timings(interval: Duration, timeout: Duration, fall: u32, rise: u32) -> String {
+    let interval = interval.as_millis();
+    let timeout = timeout.as_millis();
+    format!("interval_ms = {interval}, timeout_ms = {timeout}, fall = {fall}, rise = {rise}")
 }
 
 /// Returns one string per `[policy]` key, so that only the keys that differ are reported.
@@ -195,10 +198,6 @@ fn of(
             by_value.entry(value).or_default().insert(&member.name);
         }
     }
-    let names = |has: &BTreeSet<&str>, wanted: bool| {
-        let fits = members.iter().filter(|m| has.contains(m.name.as_str()) == wanted);
-        fits.map(|m| m.name.clone()).collect::<Vec<_>>()
-    };
     by_value.retain(|_, has| has.len() < members.len());
     let more = by_value.len().saturating_sub(NAMED_MAX);
     let named = by_value.iter().take(NAMED_MAX);
@@ -206,8 +205,8 @@ fn of(
         .map(|(value, has)| SettingDifference {
             what,
             value: cut(value, VALUE_MAX),
-            with: names(has, true),
-            without: names(has, false),
+            with: member_names(members, |name| has.contains(name)),
+            without: member_names(members, |name| !has.contains(name)),
             more: 0,
         })
         .collect();
@@ -215,6 +214,10 @@ fn of(
         last.more = more;
     }
     all
+}
+
+fn member_names(members: &[&proto::Member], is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    members.iter().filter(|m| is_wanted(m.name.as_str())).map(|m| m.name.clone()).collect()
 }
 
 #[cfg(test)]

@@ -51,28 +51,31 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
 /// Reports each pair of running members that cannot reach each other through the tunnel. Skips pairs that include the
 /// owner, because [`targets`] covers them.
 pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
-    let misses = |from: &proto::Member, to: &proto::Member| {
-        let relay = from.relay.as_ref().filter(|relay| relay.problem.is_empty());
-        from.reachable
-            && Some(from.name.as_str()) != owner
-            && relay.is_some_and(|relay| relay.unreached.contains(&to.name))
-    };
     let pairs = members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
-    let broken =
-        pairs.filter(|(one, other)| one.name < other.name && misses(one, other) && misses(other, one));
-    let said = |(one, other): (&proto::Member, &proto::Member)| {
-        let port = one.peer.rsplit(':').next().unwrap_or_default();
-        let summary = format!(
-            "no packet gets through the tunnel between {} and {}, so a move between them resets the open connections",
-            one.name, other.name
-        );
-        Problem::new(ProblemKind::TunnelBroken, summary).of_members([&one.name, &other.name]).with_remedy(
-            format!(
-                "open UDP {port} between the members, and allow outbound packets on the interface vipd{port}"
-            ),
-        )
-    };
-    broken.map(said).collect()
+    let broken = pairs.filter(|(one, other)| {
+        one.name < other.name && cannot_reach(one, other, owner) && cannot_reach(other, one, owner)
+    });
+    broken.map(|(one, other)| broken_tunnel(one, other)).collect()
+}
+
+fn cannot_reach(from: &proto::Member, to: &proto::Member, owner: Option<&str>) -> bool {
+    let relay = from.relay.as_ref().filter(|relay| relay.problem.is_empty());
+    from.reachable
+        && Some(from.name.as_str()) != owner
+        && relay.is_some_and(|relay| relay.unreached.contains(&to.name))
+}
+
+fn broken_tunnel(one: &proto::Member, other: &proto::Member) -> Problem {
+    let port = one.peer.rsplit(':').next().unwrap_or_default();
+    let summary = format!(
+        "no packet gets through the tunnel between {} and {}, so a move between them resets the open connections",
+        one.name, other.name
+    );
+    Problem::new(ProblemKind::TunnelBroken, summary).of_members([&one.name, &other.name]).with_remedy(
+        format!(
+            "open UDP {port} between the members, and allow outbound packets on the interface vipd{port}"
+        ),
+    )
 }
 
 /// Returns all problems related to the relay.

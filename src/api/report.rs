@@ -51,61 +51,48 @@ impl proto::DeclaredPart {
 }
 
 pub fn declared(declared: &DeclaredService) -> proto::Declared {
-    let entry = |entry: &DeclaredServicePart| {
-        let (kind, name) = match &entry.part {
-            ServicePart::Port(port) => ("port", port.to_string()),
-            ServicePart::Backend(name) => (BACKEND, name.clone()),
-            ServicePart::Vip(vip) => ("vip", vip.to_string()),
-            ServicePart::ElasticIps => ("elastic-ips", String::new()),
-        };
-        // The reports and the JSON output have no word for an empty backend. `has_servers` tells it from a missing one.
-        let state = if entry.state == EMPTY { MISSING } else { entry.state };
-        proto::DeclaredPart {
-            kind: kind.to_owned(),
-            name,
-            state: state.into_str().to_owned(),
-            expected: entry.is_expected,
-            has_servers: entry.has_servers,
-            servers_up: None,
-            servers: None,
-        }
-    };
-    let (mut parts, mut more_ports) = (Vec::new(), BTreeMap::<_, Vec<u32>>::new());
+    let mut parts = Vec::new();
+    let mut more_ports: BTreeMap<(&str, bool), Vec<u32>> = BTreeMap::new();
     // The ports come first in the list.
     for (place, own) in declared.iter().enumerate() {
         match own.part {
             ServicePart::Port(port) if place >= PORT_ENTRIES_MAX => {
                 more_ports.entry((own.state.into_str(), own.is_expected)).or_default().push(port.into());
             }
-            _ => parts.push(entry(own)),
+            _ => parts.push(write_part(own)),
         }
     }
-    let group = |((state, expected), ports): ((&str, _), _)| proto::DeclaredPorts {
+    let groups = more_ports.into_iter().map(|((state, expected), ports)| proto::DeclaredPorts {
         ports,
         state: state.to_owned(),
         expected,
+    });
+    proto::Declared { parts, more_ports: groups.collect() }
+}
+
+fn write_part(entry: &DeclaredServicePart) -> proto::DeclaredPart {
+    let (kind, name) = match &entry.part {
+        ServicePart::Port(port) => ("port", port.to_string()),
+        ServicePart::Backend(name) => (BACKEND, name.clone()),
+        ServicePart::Vip(vip) => ("vip", vip.to_string()),
+        ServicePart::ElasticIps => ("elastic-ips", String::new()),
     };
-    proto::Declared { parts, more_ports: more_ports.into_iter().map(group).collect() }
+    // The reports and the JSON output have no word for an empty backend. `has_servers` tells it from a missing one.
+    let state = if entry.state == EMPTY { MISSING } else { entry.state };
+    proto::DeclaredPart {
+        kind: kind.to_owned(),
+        name,
+        state: state.into_str().to_owned(),
+        expected: entry.is_expected,
+        has_servers: entry.has_servers,
+        servers_up: None,
+        servers: None,
+    }
 }
 
 /// Reads the declared parts from a report. Skips the kinds that this version does not know.
 pub fn read_declared(member: &proto::Member) -> DeclaredService {
     let Some(list) = &member.declared else { return DeclaredService::default() };
-    let read = |entry: &proto::DeclaredPart| {
-        let part = match entry.kind.as_str() {
-            "port" => ServicePart::Port(entry.name.parse().ok()?),
-            BACKEND => ServicePart::Backend(entry.name.clone()),
-            "vip" => ServicePart::Vip(entry.name.parse().ok()?),
-            "elastic-ips" => ServicePart::ElasticIps,
-            _ => return None,
-        };
-        Some(DeclaredServicePart {
-            part,
-            state: entry.state(),
-            is_expected: entry.expected,
-            has_servers: entry.has_servers,
-        })
-    };
     let more_ports = list.more_ports.iter().flat_map(|group| {
         let state = ServicePartState::of_word(&group.state);
         let ports = group.ports.iter().filter_map(|port| u16::try_from(*port).ok());
@@ -114,7 +101,23 @@ pub fn read_declared(member: &proto::Member) -> DeclaredService {
             ..DeclaredServicePart::new(ServicePart::Port(port), state)
         })
     });
-    list.parts.iter().filter_map(read).chain(more_ports).collect()
+    list.parts.iter().filter_map(read_part).chain(more_ports).collect()
+}
+
+fn read_part(entry: &proto::DeclaredPart) -> Option<DeclaredServicePart> {
+    let part = match entry.kind.as_str() {
+        "port" => ServicePart::Port(entry.name.parse().ok()?),
+        BACKEND => ServicePart::Backend(entry.name.clone()),
+        "vip" => ServicePart::Vip(entry.name.parse().ok()?),
+        "elastic-ips" => ServicePart::ElasticIps,
+        _ => return None,
+    };
+    Some(DeclaredServicePart {
+        part,
+        state: entry.state(),
+        is_expected: entry.expected,
+        has_servers: entry.has_servers,
+    })
 }
 
 /// Reads the state of the disk from a report. Returns `None` for a member that has not reported.

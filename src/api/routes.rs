@@ -15,37 +15,44 @@ pub fn no_routes(status: &proto::Status) -> Option<Problem> {
 
 /// Reports routes that are missing, point at the wrong target, or have not been read.
 pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
-    let problem = |vip: &proto::VipRoutes, route: &proto::Route, tables: &NameList| {
-        let subject = in_words(vip, tables);
-        let target = format!("{} ({})", route.target.as_deref().unwrap_or("nothing"), route.state);
-        let summary = match route.outdated_read_ms {
-            Some(ms) => format!("{subject} pointed to {target} {} s ago, before the last move", ms / 1000),
-            None => format!("{subject} points to {target}"),
-        };
-        let problem = match route.state() {
-            RouteState::Unknown => {
-                Problem::new(ProblemKind::RouteUnread, format!("vipd has not read where {subject} points"))
-            }
-            // Advise creating the route only for an overlay address. vipd associates an Elastic IP by itself.
-            RouteState::Missing if vip.allocation.is_none() => {
-                Problem::new(ProblemKind::RouteMissing, summary)
-                    .because(MISSING)
-                    .with_remedy(how_to_create(status, vip, route))
-            }
-            _ => Problem::new(ProblemKind::RouteWrong, summary),
-        };
-        let problem =
-            if route.error.is_empty() { problem } else { problem.because_of(&route.explain_error()) };
-        if problem.kind() == ProblemKind::RouteMissing && status.set_up_by_init {
-            return problem.first(CREATE_BY_SCRIPT);
-        }
-        problem
-    };
-    let of_vip = |vip: &proto::VipRoutes| {
+    let problems = status.vips.iter().flat_map(|vip| {
         let wrong = vip.routes.iter().filter(|route| !route.in_sync && !is_leftover(vip, route));
-        per_resource(wrong, |route| &route.route_table, |route, tables| Some(problem(vip, route, tables)))
+        per_resource(
+            wrong,
+            |route| &route.route_table,
+            |route, tables| Some(route_problem(status, vip, route, tables)),
+        )
+    });
+    problems.chain(leftover_tables(status)).collect()
+}
+
+fn route_problem(
+    status: &proto::Status,
+    vip: &proto::VipRoutes,
+    route: &proto::Route,
+    tables: &NameList,
+) -> Problem {
+    let subject = in_words(vip, tables);
+    let target = format!("{} ({})", route.target.as_deref().unwrap_or("nothing"), route.state);
+    let summary = match route.outdated_read_ms {
+        Some(ms) => format!("{subject} pointed to {target} {} s ago, before the last move", ms / 1000),
+        None => format!("{subject} points to {target}"),
     };
-    status.vips.iter().flat_map(of_vip).chain(leftover_tables(status)).collect()
+    let problem = match route.state() {
+        RouteState::Unknown => {
+            Problem::new(ProblemKind::RouteUnread, format!("vipd has not read where {subject} points"))
+        }
+        // Advise creating the route only for an overlay address. vipd associates an Elastic IP by itself.
+        RouteState::Missing if vip.allocation.is_none() => Problem::new(ProblemKind::RouteMissing, summary)
+            .because(MISSING)
+            .with_remedy(how_to_create(status, vip, route)),
+        _ => Problem::new(ProblemKind::RouteWrong, summary),
+    };
+    let problem = if route.error.is_empty() { problem } else { problem.because_of(&route.explain_error()) };
+    if problem.kind() == ProblemKind::RouteMissing && status.set_up_by_init {
+        return problem.first(CREATE_BY_SCRIPT);
+    }
+    problem
 }
 
 /// Returns true for a listed route table that does not exist, and so has no clients. If no table exists, the region or the
@@ -137,9 +144,8 @@ pub fn in_words(vip: &proto::VipRoutes, tables: &NameList) -> String {
 
 /// Returns the warning to show when a planned move takes Elastic IPs away from `member`, or `None` if it has none.
 pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> {
-    let has_it =
-        |vip: &&proto::VipRoutes| vip.routes.iter().any(|route| route.member.as_deref() == Some(member));
-    let moving = status.vips.iter().filter(|vip| vip.allocation.is_some()).filter(has_it);
+    let moving =
+        status.vips.iter().filter(|vip| vip.allocation.is_some()).filter(|vip| leads_to(vip, member));
     let moving: Vec<&str> = moving.map(|vip| vip.address.as_str()).collect();
     (!moving.is_empty()).then(|| {
         format!(
@@ -148,6 +154,10 @@ pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> 
             moving.join(", ")
         )
     })
+}
+
+fn leads_to(vip: &proto::VipRoutes, member: &str) -> bool {
+    vip.routes.iter().any(|route| route.member.as_deref() == Some(member))
 }
 
 pub fn is_zonal(status: &proto::Status) -> bool {

@@ -129,7 +129,7 @@ pub struct EngineDriver<C, N> {
     exit: Option<ExitReason>,
     /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: vipd_model::Time,
-    /// When the report was last updated. `shown_in_quarantine` is the quarantine state at that time.
+    /// When the report was last updated. `was_quarantined_when_published` is the quarantine state at that time.
     published_at: vipd_model::Time,
     was_quarantined_when_published: bool,
     state_logged_at: vipd_model::Time,
@@ -352,16 +352,17 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     fn refresh_published_state(&mut self) {
-        (self.published_at, self.was_quarantined_when_published) = (clock::now(), self.has_just_started());
+        self.published_at = clock::now();
+        self.was_quarantined_when_published = self.has_just_started();
         self.publish();
     }
 
     /// Whether the published readiness is stale. Time alone can change it, for example when a lease expires.
     fn is_readiness_outdated(&self, now: vipd_model::Time) -> bool {
-        let shown = self.readiness.borrow();
+        let published = self.readiness.borrow();
         let view = self.status_view();
-        (shown.is_ready, shown.is_owner) != (view.has_quorum(), self.engine.is_owner_with_lease(now))
-            || shown.not_in_service != view.not_in_service()
+        (published.is_ready, published.is_owner) != (view.has_quorum(), self.engine.is_owner_with_lease(now))
+            || published.not_in_service != view.not_in_service()
             || self.was_quarantined_when_published != view.is_quarantined
     }
 
@@ -378,10 +379,11 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 Event::Health(*checkup)
             }
             InputUpdate::Probes(view) => Event::PortsProbed(view),
-            InputUpdate::Stop(what) => what.map_or(Event::Tick, |what| self.on_stop(what)),
-            InputUpdate::Reports(heard) => {
-                choices::log_new(&self.wire_reports, &heard);
-                (self.wire_reports, self.reports_due) = (heard, clock::now());
+            InputUpdate::Stop(scope) => scope.map_or(Event::Tick, |scope| self.on_stop(scope)),
+            InputUpdate::Reports(reports) => {
+                choices::log_new(&self.wire_reports, &reports);
+                self.wire_reports = reports;
+                self.reports_due = clock::now();
                 Event::Tick
             }
         }
@@ -621,12 +623,12 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 let _ = reply.send(self.adapters.timeline.to_proto());
                 None
             }
-            DriverQuery::Request { operator, what, while_paused, is_forced, wait, reply } => {
-                let id = self.requests.add(operator, &what, is_forced, reply);
+            DriverQuery::Request { operator, action, pause_policy, is_forced, wait, reply } => {
+                let id = self.requests.add(operator, &action, is_forced, reply);
                 Some(Event::Requested(ControlRequest {
                     id,
-                    action: what,
-                    pause_policy: while_paused,
+                    action,
+                    pause_policy,
                     is_forced,
                     deadline: clock::now() + wait,
                 }))
@@ -634,9 +636,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         }
     }
 
-    fn on_stop(&self, what: StopScope) -> Event {
+    fn on_stop(&self, scope: StopScope) -> Event {
         if !self.engine.is_stopping() {
-            match what {
+            match scope {
                 StopScope::Restart => tracing::info!("stopping for a restart"),
                 StopScope::Daemon => tracing::info!("stopping"),
                 StopScope::Host => {
@@ -644,7 +646,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 }
             }
         }
-        Event::StopSignaled(what)
+        Event::StopSignaled(scope)
     }
 }
 

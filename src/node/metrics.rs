@@ -88,13 +88,7 @@ impl Metrics {
     pub fn new() -> Result<Self, MetricsError> {
         let r = Registry::new();
         let counter = |name: &str, help: &str| register(&r, IntCounter::new(name, help));
-        let gauges = |name: &str, help: &str, labels: &[&str]| {
-            register(&r, IntGaugeVec::new(Opts::new(name, help), labels))
-        };
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            register(&r, IntCounterVec::new(Opts::new(name, help), labels))
-        };
-        let build = gauges("vipd_build_info", "The version that runs", &["version"])?;
+        let build = register_gauges(&r, "vipd_build_info", "The version that runs", &["version"])?;
         build.get_metric_with_label_values(&[env!("CARGO_PKG_VERSION")])?.set(1);
         Ok(Self {
             reassignments: counter(
@@ -110,17 +104,20 @@ impl Metrics {
                 "vipd_log_lines_dropped_total",
                 "Lines of the log that were dropped because standard error did not take them",
             )?,
-            conntrack_available: gauges(
+            conntrack_available: register_gauges(
+                &r,
                 "vipd_ena_conntrack_allowance_available",
                 "How many further connections the security groups can track for this instance; absent unless ENA reports it",
                 &["interface"],
             )?,
-            conntrack_exceeded: counters(
+            conntrack_exceeded: register_counters(
+                &r,
                 "vipd_ena_conntrack_allowance_exceeded_total",
                 "Packets that EC2 dropped because the security groups could track no further connection; absent unless ENA reports it",
                 &["interface"],
             )?,
-            requests: counters(
+            requests: register_counters(
+                &r,
                 "vipd_ec2_requests_total",
                 "Requests to EC2 by outcome",
                 &["operation", "outcome"],
@@ -132,12 +129,18 @@ impl Metrics {
                     &["operation"],
                 ),
             )?,
-            fenced: counters(
+            fenced: register_counters(
+                &r,
                 "vipd_fenced_calls_total",
                 "Calls to EC2 that the fence stopped: before a byte left, or half-way (dropped)",
                 &["reason"],
             )?,
-            moves: counters("vipd_moves_total", "Moves of the VIP onto this member", &["kind", "reason"])?,
+            moves: register_counters(
+                &r,
+                "vipd_moves_total",
+                "Moves of the VIP onto this member",
+                &["kind", "reason"],
+            )?,
             phases: register(
                 &r,
                 HistogramVec::new(
@@ -220,6 +223,24 @@ impl Metrics {
         families.sort_by(|a, b| a.name().cmp(b.name()));
         Ok(TextEncoder::new().encode_to_string(&families)?)
     }
+}
+
+fn register_counters(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> Result<IntCounterVec, MetricsError> {
+    register(registry, IntCounterVec::new(Opts::new(name, help), labels))
+}
+
+fn register_gauges(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> Result<IntGaugeVec, MetricsError> {
+    register(registry, IntGaugeVec::new(Opts::new(name, help), labels))
 }
 
 #[cfg(test)]

@@ -50,15 +50,8 @@ impl Deref for ReceivedReport {
 
 /// Returns true if the other members need the `new` report at once, and cannot wait for the next round.
 pub fn has_urgent_change(old: &proto::Member, new: &proto::Member) -> bool {
-    let fitness = |m: &proto::Member| {
-        (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
-    };
-    let state = |m: &proto::Member| {
-        let has_connections = m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
-        let phase = (m.quarantined, m.restarting, m.stopping, m.host_stopping);
-        (m.vip_local, m.has_other_vips, phase, has_connections)
-    };
-    (fitness(old), state(old)) != (fitness(new), state(new))
+    fitness(old) != fitness(new)
+        || lifecycle_state(old) != lifecycle_state(new)
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
         || (&old.backends, &old.blockers) != (&new.backends, &new.blockers)
@@ -67,6 +60,16 @@ pub fn has_urgent_change(old: &proto::Member, new: &proto::Member) -> bool {
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
         || (&old.revocation_digest, &old.certificate_serial)
             != (&new.revocation_digest, &new.certificate_serial)
+}
+
+fn fitness(m: &proto::Member) -> impl PartialEq {
+    (m.haproxy_absent, m.socket_moved, m.serves_some_vips, m.proxies_down, m.failure_spread_ms)
+}
+
+fn lifecycle_state(m: &proto::Member) -> impl PartialEq {
+    let has_connections = m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
+    let phase = (m.quarantined, m.restarting, m.stopping, m.host_stopping);
+    (m.vip_local, m.has_other_vips, phase, has_connections)
 }
 
 /// Compares the declared parts without their numbers of servers, which can wait.
@@ -86,7 +89,8 @@ pub fn with_counts(mut member: proto::Member, counts: &ServiceCounts) -> proto::
     let parts = member.declared.iter_mut().flat_map(|declared| &mut declared.parts);
     for backend in parts.filter(|part| part.is_backend()) {
         if let Some(servers) = counts.backends.get(&backend.name) {
-            (backend.servers_up, backend.servers) = (Some(servers.up), servers.total);
+            backend.servers_up = Some(servers.up);
+            backend.servers = servers.total;
         }
     }
     member
@@ -289,8 +293,6 @@ fn write_backends(peer: &PeerReport, haproxy: &HaproxyReport) -> proto::Backends
 }
 
 fn write_requests(requests: &RequestFailureReport) -> proto::Rejections {
-    let first =
-        |names: &[String], max| names.iter().take(max).map(|name| cut(name, PROXY_NAME_MAX)).collect();
     let frontends = requests.failing_frontends.iter().take(REPORTED_FRONTENDS_MAX).map(|(name, tally)| {
         proto::FailingFrontend {
             name: cut(name, PROXY_NAME_MAX),
@@ -305,9 +307,9 @@ fn write_requests(requests: &RequestFailureReport) -> proto::Rejections {
         idle_without_servers: requests.idle_without_servers,
         failing_backends: requests.failing_backends,
         backends: truncate(&NameList::of(&requests.rejecting_backends).to_string()),
-        turning_away: first(&requests.rejecting_backends, REPORTED_BACKENDS_MAX),
-        broken: first(&requests.broken_backends, REPORTED_BACKENDS_MAX),
-        failing_in_a_row: first(&requests.backends_failing_in_a_row, REPORTED_FRONTENDS_MAX),
+        turning_away: first_names(&requests.rejecting_backends, REPORTED_BACKENDS_MAX),
+        broken: first_names(&requests.broken_backends, REPORTED_BACKENDS_MAX),
+        failing_in_a_row: first_names(&requests.backends_failing_in_a_row, REPORTED_FRONTENDS_MAX),
         failing_frontends: frontends.collect(),
         fails_kept_connections: requests.fails_kept_connections,
         broken_by_reload: requests.broken_by_reload.as_ref().map_or_default(|name| cut(name, PROXY_NAME_MAX)),
@@ -315,6 +317,10 @@ fn write_requests(requests: &RequestFailureReport) -> proto::Rejections {
         rows_unread: requests.rows_unread,
         statistics_too_large: requests.statistics_too_large,
     }
+}
+
+fn first_names(names: &[String], max: usize) -> Vec<String> {
+    names.iter().take(max).map(|name| cut(name, PROXY_NAME_MAX)).collect()
 }
 
 fn read_requests(wire: proto::Rejections) -> RequestFailureReport {
@@ -427,8 +433,9 @@ fn read_forwarding(wire: &proto::RelayState, at: Time) -> ForwardingReport {
 fn write_rights(peer: &PeerReport, aws: &AwsReport) -> Vec<proto::Right> {
     let allowed = peer.allowed_resources.iter().map(|(resource, at)| (resource, (None, at)));
     let denied = aws.denials.iter().map(|(resource, (why, at))| (resource, (Some(why), at)));
-    let all = BTreeMap::from_iter(allowed.chain(denied)).into_iter();
-    all.map(|(resource, (why, at))| proto::Right::new(resource, why, millis(peer.received_at.since(*at))))
+    let all: BTreeMap<_, _> = allowed.chain(denied).collect();
+    all.into_iter()
+        .map(|(resource, (why, at))| proto::Right::new(resource, why, millis(peer.received_at.since(*at))))
         .collect()
 }
 

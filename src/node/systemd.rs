@@ -1,11 +1,11 @@
 //! Talks to the service manager (sd_notify(3), systemd.service(5)).
 //!
 //! ```text
-//!   driver's loop --turn()--> Pulse <--reads-- Systemd::watch --WATCHDOG=1--> systemd
+//!   driver's loop --increment()--> EventLoopCounter <--reads-- feed_watchdog() --WATCHDOG=1--> systemd
 //! ```
 //!
-//! `watch` runs on the same runtime as everything else. So a ping proves two things: the runtime works, and the
-//! driver's loop has run since the last ping. If the pings stop, systemd kills the process (FAULTS 6). Sending a
+//! `feed_watchdog` runs on the same runtime as everything else. So a ping proves two things: the runtime works, and
+//! the driver's loop has run since the last ping. If the pings stop, systemd kills the process (FAULTS 6). Sending a
 //! message never blocks the runtime, because a hung service manager must not stall a member.
 
 use std::ffi::OsString;

@@ -74,26 +74,26 @@ struct ValidatedFiles {
 
 impl ValidatedFiles {
     fn still_holds(&self) -> bool {
-        let is_unchanged = |(path, version): &(PathBuf, Option<FileVersion>)| {
-            version.is_some() && FileVersion::of(path) == *version
-        };
-        self.files.iter().all(is_unchanged)
+        self.files.iter().all(|(path, version)| version.is_some() && FileVersion::of(path) == *version)
             && self.period.is_none_or(|(from, until)| (from..until).contains(&clock::wall()))
     }
 }
 
 /// Returns why vipd would not start with the configuration at `path`.
 fn validate(path: &Path, running: Option<&TlsCredentials>) -> Result<ValidatedFiles, String> {
-    // A file that has just changed may change again unnoticed, so it gets no version, and is read once more.
-    let version =
-        |path: &Path| (path.to_owned(), FileVersion::of(path).filter(|version| version.is_settled()));
-    let mut files = vec![version(path)];
+    let mut files = vec![settled_version(path)];
     let config = Config::load(path).map_err(|error| error.to_string())?;
-    files
-        .extend(TlsFilePaths::of(&config.tls).iter().flat_map(TlsFilePaths::paths).map(|path| version(path)));
+    files.extend(
+        TlsFilePaths::of(&config.tls).iter().flat_map(TlsFilePaths::paths).map(|path| settled_version(path)),
+    );
     let period = match (TlsFilePaths::of(&config.tls), running) {
         (Some(tls), Some(running)) => running.check_start(tls, &config).map(Some),
         _ => ClusterTransport::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
     };
     Ok(ValidatedFiles { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
+}
+
+/// A file that has just changed may change again unnoticed, so it gets no version, and is read once more.
+fn settled_version(path: &Path) -> (PathBuf, Option<FileVersion>) {
+    (path.to_owned(), FileVersion::of(path).filter(|version| version.is_settled()))
 }

@@ -260,7 +260,7 @@ impl Daemon {
             listen::open_admin_port(config, transport, routes.clone(), handler).await
         })
         .await?;
-        let peers = async || {
+        self.wait_for_host(async || {
             listen::open_peer_port(
                 config,
                 transport,
@@ -269,8 +269,8 @@ impl Daemon {
                 handler,
             )
             .await
-        };
-        self.wait_for_host(peers).await?;
+        })
+        .await?;
         Ok(listen::open_metrics_port(
             &self.config,
             self.metrics.clone(),
@@ -477,7 +477,7 @@ impl Daemon {
         tokio::spawn(timeline::exchange::run(self.timeline.clone(), consensus.clone()));
         let (stop_tx, stop) = watch::channel(None);
         let health = doctor.health.clone();
-        let interface = addresses.watch_interface();
+        let has_interface = addresses.watch_interface();
         // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also
         // notices health changes that happened before this point.
         let inputs = DriverInputs {
@@ -485,7 +485,7 @@ impl Daemon {
             queries,
             health,
             present_addresses: present,
-            has_interface: interface,
+            has_interface,
             relay: view,
             probes,
             config: doctor.in_force.clone(),
@@ -557,8 +557,8 @@ async fn start_over(signals: StopSignals) -> anyhow::Result<()> {
 fn start_probes(
     config: &Config,
 ) -> anyhow::Result<(watch::Sender<PortProbePlan>, watch::Receiver<PortProbeView>)> {
-    let ((planned, plan), (view, found)) =
-        (watch::channel(PortProbePlan::default()), watch::channel(PortProbeView::default()));
+    let (planned, plan) = watch::channel(PortProbePlan::default());
+    let (view, found) = watch::channel(PortProbeView::default());
     let prober = KernelPortProber {
         vips: config.vip.addresses.clone(),
         peer: config.peer_listen,

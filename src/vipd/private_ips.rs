@@ -160,7 +160,8 @@ async fn record(
         return;
     }
     *pairs = newer;
-    let text = Vec::from_iter(pairs.iter().map(|pair| format!("{pair}\n"))).concat();
+    let lines: Vec<_> = pairs.iter().map(|pair| format!("{pair}\n")).collect();
+    let text = lines.concat();
     let path = config.data_dir.join(PAIRS_FILE);
     if let Err(error) = leftovers::write(path.clone(), text).await {
         let path = path.display();

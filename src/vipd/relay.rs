@@ -40,7 +40,7 @@ pub struct RelayCleanup {
 pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow::Result<RelayHandles> {
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
-    let rest = RelayCleanup { kernel: Arc::default(), plan: planned.clone() };
+    let cleanup = RelayCleanup { kernel: Arc::default(), plan: planned.clone() };
     let own = config.own();
     let secret = load_secrets(config, consensus)?;
     let mut host = RelayHostSettings {
@@ -56,13 +56,13 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
         // Publish a tunnel secret even though this member runs no relay. The other members start checking secrets only
         // after every member has published one.
         consensus.reports().publish_secret(secret);
-        let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
+        let kernel = cleanup.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });
-        return Ok(RelayHandles { plan, view, cleanup: rest });
+        return Ok(RelayHandles { plan, view, cleanup });
     }
     let consensus = consensus.clone();
     let gate = Arc::clone(gate);
-    let made = Arc::clone(&rest.kernel);
+    let made = Arc::clone(&cleanup.kernel);
     tokio::spawn(async move {
         if host.address.ip().is_unspecified() {
             host.address = own_address(&own.peer, &found).await;
@@ -73,7 +73,7 @@ pub fn start(config: &Config, consensus: &Consensus, gate: &Arc<Gate>) -> anyhow
             .run()
             .await;
     });
-    Ok(RelayHandles { plan, view, cleanup: rest })
+    Ok(RelayHandles { plan, view, cleanup })
 }
 
 /// Loads the tunnel secrets from the data directory, and starts a task that saves later changes. Returns this member's

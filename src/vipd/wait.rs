@@ -46,14 +46,17 @@ impl MissingFileError for ConfigError {
     /// True if `vipd.toml` is missing, or if its only mistakes are missing TLS files. Waiting would not fix any other
     /// mistake.
     fn is_missing_file(&self) -> bool {
-        let is_missing = |mistake: &ConfigMistake| match mistake.reason() {
-            ConfigMistakeReason::TlsFile { source, .. } => source.kind() == ErrorKind::NotFound,
-            _ => false,
-        };
         match self {
             Self::Unreadable { source, .. } => source.kind() == ErrorKind::NotFound,
-            _ => !self.mistakes().is_empty() && self.mistakes().iter().all(is_missing),
+            _ => !self.mistakes().is_empty() && self.mistakes().iter().all(is_missing_tls_file),
         }
+    }
+}
+
+fn is_missing_tls_file(mistake: &ConfigMistake) -> bool {
+    match mistake.reason() {
+        ConfigMistakeReason::TlsFile { source, .. } => source.kind() == ErrorKind::NotFound,
+        _ => false,
     }
 }
 

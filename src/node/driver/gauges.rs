@@ -312,7 +312,7 @@ impl GaugeDefinition {
     fn read(&self, snapshot: &GaugeInputs<'_>) -> Gauge {
         let (labels, samples): (&[&str], _) = match self.read {
             Always(read) => (&[], vec![sample([], read(snapshot))]),
-            IfKnown(read) => (&[], Vec::from_iter(read(snapshot).map(|value| sample([], value)))),
+            IfKnown(read) => (&[], read(snapshot).map(|value| sample([], value)).into_iter().collect()),
             ByLabels(labels, read) => (labels, read(snapshot)),
         };
         Gauge { name: self.name, help: self.help, labels, samples }

@@ -80,10 +80,10 @@ fn changes<T>(source: watch::Receiver<T>, wrap: fn(T) -> InputUpdate) -> BoxStre
 where
     T: Clone + Send + Sync + 'static,
 {
-    let next = move |mut source: watch::Receiver<T>| async move {
+    stream::unfold(source, move |mut source: watch::Receiver<T>| async move {
         source.changed().await.ok()?;
         let value = source.borrow_and_update().clone();
         Some((wrap(value), source))
-    };
-    stream::unfold(source, next).boxed()
+    })
+    .boxed()
 }

@@ -144,8 +144,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         if self.waiting_move_target == to {
             return;
         }
-        if let Some(DelayedMove { to, remaining: left, reason }) = waits {
-            tracing::info!(%to, left_s = left.as_secs(), %reason, "a move waits for policy.min_hold_s");
+        if let Some(DelayedMove { to, remaining, reason }) = waits {
+            tracing::info!(%to, left_s = remaining.as_secs(), %reason, "a move waits for policy.min_hold_s");
         }
         self.waiting_move_target = to;
     }
@@ -354,7 +354,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
     }
 
     /// Records the duration of each phase of a move in the metrics. Does nothing until the routes are in sync or the
-    /// next move has begun. That can be later than `move_ended`, because a move counts as ended after a few seconds
+    /// next move has begun. That can be later than `on_move_ended`, because a move counts as ended after a few seconds
     /// even if EC2 has not changed the routes yet.
     pub(super) fn measure_move(&mut self) {
         let mut moves = self.engine.ledger().moves.iter().rev().enumerate();

@@ -89,10 +89,7 @@ impl<R: RelayDatapath> RelayTask<R> {
             let plan = pace.plan();
             // Check the permit just before sending, because this process may have been frozen since the plan was made.
             let permit = self.gate.current().filter(|permit| Some(permit.epoch()) == plan.claim);
-            let is_valid = |permit: &Permit| {
-                self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
-            };
-            if let Some(permit) = permit.filter(is_valid) {
+            if let Some(permit) = permit.filter(|permit| self.is_permit_valid(permit)) {
                 for (host, directions) in &plan.directed_hosts {
                     self.kernel.direct(host, directions, &permit);
                 }
@@ -111,6 +108,10 @@ impl<R: RelayDatapath> RelayTask<R> {
                 () = pace.next_round(PROBE_INTERVAL) => {}
             }
         }
+    }
+
+    fn is_permit_valid(&self, permit: &Permit) -> bool {
+        self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
     }
 
     /// Probes repeatedly to learn which members are reachable through the tunnel, what state their hosts are in, and
@@ -290,7 +291,8 @@ impl RelayLoopPacer {
     /// The newest plan.
     fn plan(&mut self) -> RelayPlan {
         if self.plan != *self.plans.borrow() {
-            (self.plan, self.changed_at) = (self.plans.borrow().clone(), clock::now());
+            self.plan = self.plans.borrow().clone();
+            self.changed_at = clock::now();
         }
         self.plan.clone()
     }

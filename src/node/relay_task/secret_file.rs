@@ -26,11 +26,7 @@ impl TunnelSecretFile {
     /// Reads the file. If this member has no secret in it, generates one.
     pub fn open(directory: &Path, me: &Name) -> io::Result<Self> {
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
-        let entry = |line: &str| {
-            let (member, secret) = line.split_once(' ')?;
-            Some((member.parse().ok()?, TunnelSecret::from_hex(secret)?))
-        };
-        let mut others: BTreeMap<Name, TunnelSecret> = text.lines().filter_map(entry).collect();
+        let mut others: BTreeMap<Name, TunnelSecret> = text.lines().filter_map(parse_line).collect();
         let mut drawn = [0; 16];
         getrandom::fill(&mut drawn).map_err(io::Error::other)?;
         let own = others.remove(me).unwrap_or(TunnelSecret::new(drawn));
@@ -53,6 +49,11 @@ impl TunnelSecretFile {
             }
         }
     }
+}
+
+fn parse_line(line: &str) -> Option<(Name, TunnelSecret)> {
+    let (member, secret) = line.split_once(' ')?;
+    Some((member.parse().ok()?, TunnelSecret::from_hex(secret)?))
 }
 
 #[cfg(test)]

@@ -37,8 +37,8 @@ pub enum DriverQuery {
     Timeline(proto::Timeline, oneshot::Sender<proto::Timeline>),
     Request {
         operator: String,
-        what: RequestedAction,
-        while_paused: PausePolicy,
+        action: RequestedAction,
+        pause_policy: PausePolicy,
         is_forced: bool,
         wait: Duration,
         reply: oneshot::Sender<Result<ControlResponse, RequestRefusal>>,
@@ -215,20 +215,22 @@ fn parse_new_member(
     newcomer: Option<&proto::Newcomer>,
     next: &str,
 ) -> Result<MemberDescription, AdminFailure> {
-    let usage = |cause: String, next: &str| AdminFailure::new(AdminFailureKind::Usage, cause, next);
-    let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
-    let address = |key: &str, text: &str| {
-        let wrong =
-            || usage(format!("{key} \"{}\" is not a HOST:PORT that others can reach", truncate(text)), next);
-        reachable_address(text).ok_or_else(wrong)
-    };
+    let usage = |cause: String| AdminFailure::new(AdminFailureKind::Usage, cause, next);
+    let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned()))?;
     Ok(MemberDescription {
-        name: n.name.parse().map_err(|e: vipd_model::ParseError| usage(e.to_string(), next))?,
-        peer: address("peer", &n.peer)?,
-        admin: n.admin.as_deref().map(|text| address("admin", text)).transpose()?,
+        name: n.name.parse().map_err(|e: vipd_model::ParseError| usage(e.to_string()))?,
+        peer: parse_member_address("peer", &n.peer, next)?,
+        admin: n.admin.as_deref().map(|text| parse_member_address("admin", text, next)).transpose()?,
         zone: None,
         priority: n.priority.unwrap_or(USUAL_PRIORITY),
         witness: n.witness,
+    })
+}
+
+fn parse_member_address(key: &str, text: &str, next: &str) -> Result<String, AdminFailure> {
+    reachable_address(text).ok_or_else(|| {
+        let cause = format!("{key} \"{}\" is not a HOST:PORT that others can reach", truncate(text));
+        AdminFailure::new(AdminFailureKind::Usage, cause, next)
     })
 }
 
@@ -419,15 +421,15 @@ impl AdminHandler {
     /// even to a member that would serve the clients worse.
     async fn request_from_engine(
         &self,
-        what: RequestedAction,
+        action: RequestedAction,
         force: bool,
         wait_ms: u64,
     ) -> Result<ControlResponse, LocalRequestError> {
-        let while_paused = if force { PausePolicy::Move } else { PausePolicy::Refuse };
+        let pause_policy = if force { PausePolicy::Move } else { PausePolicy::Refuse };
         let wait = request_wait(wait_ms);
         let operator = self.caller.name.clone();
         let query =
-            |reply| DriverQuery::Request { operator, what, while_paused, is_forced: force, wait, reply };
+            |reply| DriverQuery::Request { operator, action, pause_policy, is_forced: force, wait, reply };
         match self.query_driver(query).await? {
             Ok(answer) => Ok(answer),
             Err(RequestRefusal::NotLeader) => Err(LocalRequestError::NotLeader),

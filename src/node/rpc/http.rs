@@ -107,26 +107,32 @@ impl Default for MemberReadiness {
 /// - `/in-service`: this member is a voter, has caught up and can serve.
 ///
 /// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
-pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<MemberReadiness>) -> Router {
+pub fn router(
+    metrics: Metrics,
+    handler: AdminHandler,
+    readiness: watch::Receiver<MemberReadiness>,
+) -> Router {
     let ready = readiness.clone();
     let assignee = readiness.clone();
     let in_service = readiness.clone();
-    let check =
-        |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
     let scrapes = Arc::new(MetricsEndpoint {
         metrics,
-        handler: member,
+        handler,
         call_rate: CallRateMeter::default(),
         cache: ResponseCache::default(),
     });
     Router::new()
         .route("/metrics", on(asked, move || async move { scrapes.answer().await }))
         .route("/livez", on(asked, || async { "ok\n" }))
-        .route("/readyz", on(asked, move || async move { check(ready.borrow().is_ready) }))
-        .route("/leader", on(asked, move || async move { check(readiness.borrow().is_owner) }))
-        .route("/server", on(asked, move || async move { check(assignee.borrow().is_assignee) }))
+        .route("/readyz", on(asked, move || async move { check_response(ready.borrow().is_ready) }))
+        .route("/leader", on(asked, move || async move { check_response(readiness.borrow().is_owner) }))
+        .route("/server", on(asked, move || async move { check_response(assignee.borrow().is_assignee) }))
         .route("/in-service", on(asked, move || async move { in_service_response(&in_service.borrow()) }))
+}
+
+fn check_response(ok: bool) -> (StatusCode, &'static str) {
+    if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") }
 }
 
 fn in_service_response(readiness: &MemberReadiness) -> (StatusCode, String) {

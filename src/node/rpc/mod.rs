@@ -1,8 +1,8 @@
 //! The APIs for operators (gRPC, on a TCP port and a unix socket) and for monitoring (plain HTTP).
 //!
 //! ```text
-//!   vipctl --conn--> AdminService --> AdminHandler --Query--> driver
-//!   another member --Forward-----------------------------------^    '--Forward--> the leader
+//!   vipctl --conn--> AdminService --> AdminHandler --DriverQuery--> driver
+//!   another member --Forward-----------^    '--Forward--> the leader
 //!   Prometheus --HTTP--> http
 //! ```
 

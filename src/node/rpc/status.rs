@@ -66,9 +66,9 @@ pub struct StatusInputs<'a> {
     pub local_host: &'a LocalHostInfo,
     pub engine: &'a Engine,
     pub wire_reports: &'a ReceivedReports,
-    /// The reports in `heard`, parsed.
+    /// The reports in `wire_reports`, parsed.
     pub reports: &'a BTreeMap<Name, ReceivedReport>,
-    /// The last exit of each member's process. A member's report is removed from `heard` when its process exits.
+    /// The last exit of each member's process. A member's report is removed from `wire_reports` when its process exits.
     pub exits: &'a BTreeMap<Name, LastMemberExit>,
     /// When this member last received an append from another leader.
     pub last_leader_contact: Option<Time>,
@@ -165,11 +165,8 @@ impl StatusInputs<'_> {
     /// Explains a verdict other than `served`.
     pub fn cause_of_verdict(&self) -> String {
         let problems = self.status().problem_details;
-        let first = |kinds: &[ProblemKind]| {
-            kinds.iter().find_map(|kind| problems.iter().find(|of| of.kind() == *kind))
-        };
-        let cause = first(&[ProblemKind::NotServed, ProblemKind::MaybeNotServed])
-            .or_else(|| first(&doubts::DOUBT_KINDS));
+        let cause = first_of_kinds(&problems, &[ProblemKind::NotServed, ProblemKind::MaybeNotServed])
+            .or_else(|| first_of_kinds(&problems, &doubts::DOUBT_KINDS));
         (cause.or(problems.first())).map_or_else(
             || "no read or report confirms yet where every route leads".to_owned(),
             proto::Problem::statement,
@@ -286,14 +283,18 @@ impl StatusInputs<'_> {
         self.engine.peers().get(name)?.eni.as_ref().map(ToString::to_string)
     }
 
-    fn waiting_move(&self, DelayedMove { to, remaining: left, reason }: DelayedMove) -> proto::Waiting {
+    fn waiting_move(&self, DelayedMove { to, remaining, reason }: DelayedMove) -> proto::Waiting {
         proto::Waiting {
             remedy: Some(self.move_now_command(&to)),
             to: to.to_string(),
-            left_ms: millis(left),
+            left_ms: millis(remaining),
             reason,
         }
     }
+}
+
+fn first_of_kinds<'a>(problems: &'a [proto::Problem], kinds: &[ProblemKind]) -> Option<&'a proto::Problem> {
+    kinds.iter().find_map(|kind| problems.iter().find(|of| of.kind() == *kind))
 }
 
 #[cfg(test)]

@@ -137,8 +137,8 @@ fn earliest(one: Option<WallMs>, other: Option<WallMs>) -> Option<WallMs> {
 
 impl TimelineRecord {
     /// Truncates the texts, because they come from HAProxy, EC2, operators and other members.
-    pub(super) fn new(at: WallMs, member: Name, mut detail: TimelineEvent) -> Self {
-        match &mut detail {
+    pub(super) fn new(at: WallMs, member: Name, mut event: TimelineEvent) -> Self {
+        match &mut event {
             TimelineEvent::Outage { cause: text, .. } | TimelineEvent::Reset { why: text, .. } => {
                 *text = truncate(text)
             }
@@ -147,7 +147,7 @@ impl TimelineRecord {
                 *command = truncate(command);
             }
         }
-        Self { at, member, event: detail }
+        Self { at, member, event }
     }
 
     fn read(wire: proto::TimelineEntry) -> Option<Self> {

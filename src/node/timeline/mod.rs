@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   the driver's verdicts --> outages.rs --.                   .--> story.rs --> vipctl history
-//!   resets, requests ----------------------+--> the Timeline --+
+//!   resets, requests ----------------------+--> EventTimeline -+
 //!   the other members <----> exchange.rs --'      (entries.rs)
 //! ```
 //!

@@ -25,11 +25,9 @@ pub(super) fn add_to_history(
     history.known_since = Some(entries.known_since().rfc3339_ms());
     let recent = outages(entries).into_iter().filter(|outage| outage.end.is_none_or(|end| end > after));
     history.outages = recent.map(MergedOutage::into_message).collect();
-    for (TimelineRecord { at, member, event: detail }, _) in
-        entries.iter().filter(|(entry, _)| entry.at > after)
-    {
+    for (TimelineRecord { at, member, event }, _) in entries.iter().filter(|(entry, _)| entry.at > after) {
         let at = at.rfc3339_ms();
-        match detail.clone() {
+        match event.clone() {
             TimelineEvent::Reset { connections, why } => {
                 history.resets.push(proto::Reset {
                     at,
@@ -61,8 +59,8 @@ fn keep_newest<T>(list: &mut Vec<T>, limit: usize) -> usize {
 /// The oldest outage comes first.
 fn outages(entries: &TimelineRecords) -> Vec<MergedOutage> {
     let mut outages: Vec<MergedOutage> = Vec::new();
-    for (TimelineRecord { at, member, event: detail }, end) in entries.iter() {
-        let TimelineEvent::Outage { verdict, cause, has_majority } = detail else { continue };
+    for (TimelineRecord { at, member, event }, end) in entries.iter() {
+        let TimelineEvent::Outage { verdict, cause, has_majority } = event else { continue };
         let is_struck_out = end.is_some_and(|end| end <= *at);
         if is_struck_out {
             continue;

@@ -119,14 +119,10 @@ fn serves_without_backends(member: &ObservedMember<'_>) -> bool {
 }
 
 /// The command line, followed by `effect` and by what `--force` overrides.
-pub(super) fn command_line(CommandAdvice { commands: steps, force }: &CommandAdvice, effect: &str) -> String {
+pub(super) fn command_line(CommandAdvice { commands, force }: &CommandAdvice, effect: &str) -> String {
     let option = if *force == ForceRequirement::NotNeeded { "" } else { " --force" };
-    let line = |step: &AdvisedCommand| match step {
-        AdvisedCommand::Undrain(name) => format!("vipctl undrain {name}"),
-        AdvisedCommand::Drain(name) => format!("vipctl drain {name}{option}"),
-        AdvisedCommand::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
-    };
-    let line = Vec::from_iter(steps.iter().map(line)).join(" && ");
+    let lines: Vec<_> = commands.iter().map(|step| format_command(step, option)).collect();
+    let line = lines.join(" && ");
     match force {
         ForceRequirement::NotNeeded => format!("{line}{effect}"),
         ForceRequirement::OverridesPause => format!("{line}{effect}, in spite of the pause"),
@@ -134,19 +130,30 @@ pub(super) fn command_line(CommandAdvice { commands: steps, force }: &CommandAdv
     }
 }
 
+fn format_command(step: &AdvisedCommand, option: &str) -> String {
+    match step {
+        AdvisedCommand::Undrain(name) => format!("vipctl undrain {name}"),
+        AdvisedCommand::Drain(name) => format!("vipctl drain {name}{option}"),
+        AdvisedCommand::TransferTo(name) => format!("vipctl transfer-leader --to {name}{option}"),
+    }
+}
+
 /// Words a command that may or may not help. `moves_elastic_ip` is true if trying it has a price.
 pub(super) fn trial_advice(advice: &CommandAdvice, moves_elastic_ip: bool) -> [String; 2] {
     let price = if moves_elastic_ip { ", which resets the connections of an Elastic IP" } else { "" };
-    let undo = |step: &AdvisedCommand| match step {
-        AdvisedCommand::Drain(name) => Some(format!("vipctl undrain {name}")),
-        AdvisedCommand::Undrain(_) | AdvisedCommand::TransferTo(_) => None,
-    };
-    let undo = Vec::from_iter(advice.commands.iter().filter_map(undo)).join(" && ");
+    let undo = advice.commands.iter().filter_map(undo_command).collect::<Vec<_>>().join(" && ");
     let doubt = "vipd cannot tell whether the other members fail in the same way";
     [
         format!("{TRIAL}{}", command_line(advice, price)),
         if undo.is_empty() { doubt.to_owned() } else { format!("{doubt}; if they do: {undo}") },
     ]
+}
+
+fn undo_command(step: &AdvisedCommand) -> Option<String> {
+    match step {
+        AdvisedCommand::Drain(name) => Some(format!("vipctl undrain {name}")),
+        AdvisedCommand::Undrain(_) | AdvisedCommand::TransferTo(_) => None,
+    }
 }
 
 /// Returns the step that lets the engine move the clients, if an operator's order holds them.

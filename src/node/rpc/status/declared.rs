@@ -47,15 +47,18 @@ fn wrong_bind(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
 
 /// Returns true if every address that needs `part` has a blocker. That problem says more, and names the `bind` line.
 fn is_behind_blockers(m: &ObservedMember<'_>, declared: &DeclaredService, part: &ServicePart) -> bool {
-    let is_blocked = |address: &ServicePart| {
-        m.wire.blockers.iter().any(|blocker| match address {
-            ServicePart::Vip(vip) => blocker.vips.contains(&vip.to_string()),
-            _ => blocker.elastic_ips,
-        })
-    };
     let addresses = declared.iter().map(|entry| &entry.part).filter(|other| other.is_address());
     !m.wire.blockers.is_empty()
-        && addresses.filter(|address| !part.is_address() || *address == part).all(is_blocked)
+        && addresses
+            .filter(|address| !part.is_address() || *address == part)
+            .all(|address| is_address_blocked(m, address))
+}
+
+fn is_address_blocked(m: &ObservedMember<'_>, address: &ServicePart) -> bool {
+    m.wire.blockers.iter().any(|blocker| match address {
+        ServicePart::Vip(vip) => blocker.vips.contains(&vip.to_string()),
+        _ => blocker.elastic_ips,
+    })
 }
 
 /// An HAProxy that serves nothing at all has a problem of its own.
@@ -82,7 +85,7 @@ fn proxies_down(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     };
     let problem =
         Problem::new(ProblemKind::ProxiesDown, format!("HAProxy on {who} cannot serve every request"));
-    Some(Problem { remarks: Vec::from_iter(remark), ..problem }.because(why).with_remedy(remedy))
+    Some(Problem { remarks: remark.into_iter().collect(), ..problem }.because(why).with_remedy(remedy))
 }
 
 fn missing_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {

@@ -28,10 +28,11 @@ pub(super) fn is_in_doubt(member: &ObservedMember<'_>) -> bool {
 
 /// Returns true if `member` cannot read the state of a required backend.
 fn has_unseen_backend(member: &ObservedMember<'_>) -> bool {
-    let is_unseen = |entry: &DeclaredServicePart| {
-        matches!(entry.part, ServicePart::Backend(_)) && entry.state == ServicePartState::Unknown
-    };
-    member.haproxy.blind_check.is_some() && member.peer.declared.iter().any(is_unseen)
+    member.haproxy.blind_check.is_some() && member.peer.declared.iter().any(is_unseen_backend)
+}
+
+fn is_unseen_backend(entry: &DeclaredServicePart) -> bool {
+    matches!(entry.part, ServicePart::Backend(_)) && entry.state == ServicePartState::Unknown
 }
 
 pub(super) fn warnings(members: &[ObservedMember<'_>]) -> Vec<Problem> {
@@ -92,15 +93,16 @@ fn broken_by_reload(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
 
 fn failing_frontends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let frontends = &m.requests.failing_frontends;
-    let counts = |(name, tally): &(String, RequestTally)| {
-        format!("{} of {} to frontend {name}", tally.failed(), tally.total)
-    };
     (!frontends.is_empty()).then(|| {
-        let counts = NameList::of(frontends.iter().map(counts));
+        let counts = NameList::of(frontends.iter().map(describe_failures));
         Problem::new(ProblemKind::FrontendFails, format!("most requests on {who} get a 5xx or no response: {counts}"))
             .with_remedy("try a request, and read HAProxy's log: a rule may choose no backend, or the servers may fail or hang")
             .with_remark("this moves no client, because a scanner on a quiet site looks the same")
     })
+}
+
+fn describe_failures((name, tally): &(String, RequestTally)) -> String {
+    format!("{} of {} to frontend {name}", tally.failed(), tally.total)
 }
 
 fn queue_delay(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {

@@ -60,7 +60,7 @@ pub(super) fn worst_impact(
 }
 
 /// The `match` has no default, so that every new kind of problem needs an answer. It gets only the problems of members.
-/// A problem of the path to a member has to change the route's `Target` instead.
+/// A problem of the path to a member has to change the route's `JudgedRouteTarget` instead.
 fn client_impact(
     problem: &Problem,
     member: &ObservedMember<'_>,
@@ -81,7 +81,7 @@ fn client_impact(
         ProblemKind::BackendUnchecked => {
             lost_servers(member).or_else(|| lost_part(member, vip, &[PartFault::Missing]))?
         }
-        // These decide whether a member serves at all, which is the engine's `Reception`.
+        // These decide whether a member serves at all, which is the engine's `ClientReception`.
         ProblemKind::PortClosed
         | ProblemKind::ProbesFail
         | ProblemKind::Silent
@@ -150,16 +150,22 @@ fn client_impact(
 
 /// The member's problem names only its first blocker, which may concern another address.
 fn blocker_impact(member: &ObservedMember<'_>, vip: &proto::VipRoutes) -> Option<ClientImpact> {
-    let applies = |blocker: &&proto::Blocker| match vip.allocation {
-        Some(_) => blocker.elastic_ips,
-        None => blocker.vips.contains(&vip.address),
-    };
-    let problem = blocker_problem(member.wire.blockers.iter().find(applies)?, &NameList::default());
+    let problem = blocker_problem(
+        member.wire.blockers.iter().find(|blocker| blocks_vip(blocker, vip))?,
+        &NameList::default(),
+    );
     Some(ClientImpact {
         verdict: Verdict::ProbablyNotServed,
         clause: "which does not answer them".to_owned(),
         problem,
     })
+}
+
+fn blocks_vip(blocker: &proto::Blocker, vip: &proto::VipRoutes) -> bool {
+    match vip.allocation {
+        Some(_) => blocker.elastic_ips,
+        None => blocker.vips.contains(&vip.address),
+    }
 }
 
 fn failing_backend(member: &ObservedMember<'_>) -> Option<(Verdict, String)> {
@@ -188,16 +194,20 @@ fn lost_part(
     vip: &proto::VipRoutes,
     reasons: &[PartFault],
 ) -> Option<(Verdict, String)> {
-    let verdict = |part: &ServicePart| match part {
+    let declared = &member.peer.declared;
+    let lost = declared
+        .lost()
+        .filter(|entry| matches!(entry.state, ServicePartState::Lacking(lack) if reasons.contains(&lack)));
+    lost.filter_map(|entry| Some((verdict_without(&entry.part, vip)?, format!("which lacks {}", entry.part))))
+        .max()
+}
+
+fn verdict_without(part: &ServicePart, vip: &proto::VipRoutes) -> Option<Verdict> {
+    match part {
         ServicePart::Port(_) | ServicePart::Backend(_) => Some(Verdict::PartlyServed),
         ServicePart::Vip(address) => {
             (address.to_string() == vip.address).then_some(Verdict::ProbablyNotServed)
         }
         ServicePart::ElasticIps => vip.allocation.is_some().then_some(Verdict::ProbablyNotServed),
-    };
-    let declared = &member.peer.declared;
-    let lost = declared
-        .lost()
-        .filter(|entry| matches!(entry.state, ServicePartState::Lacking(lack) if reasons.contains(&lack)));
-    lost.filter_map(|entry| Some((verdict(&entry.part)?, format!("which lacks {}", entry.part)))).max()
+    }
 }

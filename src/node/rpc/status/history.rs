@@ -33,7 +33,15 @@ impl StatusInputs<'_> {
     pub(super) fn moves(&self, limit: usize) -> Vec<proto::Move> {
         let mut left = HISTORY_MAX_BYTES;
         let mut for_ids = HISTORY_MAX_BYTES / 2;
-        let fits = |(_, mut shown): (u64, proto::Move)| {
+        let ledger = self.engine.ledger();
+        // A move's epoch and a reassignment's version are both log indexes, so they can be sorted together.
+        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, move_to_proto(moved)));
+        let reassignments =
+            ledger.assignment.history.iter().map(|entry| (entry.version, reassignment_to_proto(entry)));
+        let mut all: Vec<_> = moves.chain(reassignments).collect();
+        all.sort_by_key(|(index, _)| *index);
+        let mut newest = Vec::new();
+        for (_, mut shown) in all.into_iter().rev().take(limit) {
             let ids: usize = shown.request_ids.iter().map(|id| id.len() + FIELD_OVERHEAD_BYTES).sum();
             match for_ids.checked_sub(ids) {
                 Some(less) => for_ids = less,
@@ -44,17 +52,11 @@ impl StatusInputs<'_> {
                     shown.request_ids = Vec::new();
                 }
             }
-            left = left.checked_sub(shown.encoded_len() + FIELD_OVERHEAD_BYTES)?;
-            Some(shown)
-        };
-        let ledger = self.engine.ledger();
-        // A move's epoch and a reassignment's version are both log indexes, so they can be sorted together.
-        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, move_to_proto(moved)));
-        let reassignments =
-            ledger.assignment.history.iter().map(|entry| (entry.version, reassignment_to_proto(entry)));
-        let mut all: Vec<_> = moves.chain(reassignments).collect();
-        all.sort_by_key(|(index, _)| *index);
-        all.into_iter().rev().take(limit).map_while(fits).collect()
+            let Some(less) = left.checked_sub(shown.encoded_len() + FIELD_OVERHEAD_BYTES) else { break };
+            left = less;
+            newest.push(shown);
+        }
+        newest
     }
 }
 

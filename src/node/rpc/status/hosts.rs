@@ -15,14 +15,7 @@ impl StatusInputs<'_> {
     /// Returns the duplicate hosts that the local member has seen, for its report. A duplicate host connects to us
     /// under a member name that belongs to another host.
     pub(super) fn second_hosts(&self) -> Vec<SecondHost> {
-        let report = |stray: &StrayHost| SecondHost {
-            member: stray.member.clone(),
-            source: stray.source.map_or_default(|ip| ip.to_string()),
-            is_clone: stray.kind == StrayHostKind::Clone,
-        };
-        let is_confirmed =
-            |stray: &&StrayHost| matches!(stray.kind, StrayHostKind::Clone | StrayHostKind::Namesake);
-        self.strays.iter().filter(is_confirmed).map(report).collect()
+        self.strays.iter().filter(|stray| is_confirmed(stray)).map(to_second_host).collect()
     }
 
     pub(super) fn host_problems(&self, members: &[ObservedMember<'_>]) -> Vec<Problem> {
@@ -138,6 +131,18 @@ impl StatusInputs<'_> {
                 .because(&m.wire.unresolved.join("; "))
                 .with_remedy("getent hosts NAME there")
         })
+    }
+}
+
+fn is_confirmed(stray: &StrayHost) -> bool {
+    matches!(stray.kind, StrayHostKind::Clone | StrayHostKind::Namesake)
+}
+
+fn to_second_host(stray: &StrayHost) -> SecondHost {
+    SecondHost {
+        member: stray.member.clone(),
+        source: stray.source.map_or_default(|ip| ip.to_string()),
+        is_clone: stray.kind == StrayHostKind::Clone,
     }
 }
 

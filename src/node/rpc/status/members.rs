@@ -92,8 +92,12 @@ impl<'a> StatusInputs<'a> {
         all
     }
 
-    fn observe_member(&self, id: Option<Incarnation>, agreed: &MemberDescription) -> ObservedMember<'a> {
-        let name = &agreed.name;
+    fn observe_member(
+        &self,
+        incarnation: Option<Incarnation>,
+        description: &MemberDescription,
+    ) -> ObservedMember<'a> {
+        let name = &description.name;
         let is_me = *name == self.config.member;
         let last = self.reports.get(name);
         let report = match last {
@@ -107,8 +111,8 @@ impl<'a> StatusInputs<'a> {
         let raft = self.engine.raft();
         ObservedMember {
             name: name.to_string(),
-            incarnation: id,
-            description: agreed.clone(),
+            incarnation,
+            description: description.clone(),
             is_voter: raft.is_voter(name) && !(is_me && raft.removal_index.is_some()),
             is_drained: self.is_drained(name),
             is_reachable: is_me || (self.is_reporting(name.as_str()) && self.engine.acknowledges(name)),

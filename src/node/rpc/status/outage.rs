@@ -282,10 +282,10 @@ impl StatusInputs<'_> {
         &self,
         outage: Problem,
         members: &[ObservedMember<'_>],
-        refuges: &[Name],
+        alternatives: &[Name],
         judged: &JudgedRoute<'_>,
     ) -> Problem {
-        let is_best_place = judged.verdict == Verdict::PartlyServed && refuges.is_empty();
+        let is_best_place = judged.verdict == Verdict::PartlyServed && alternatives.is_empty();
         if is_best_place || matches!(judged.target, JudgedRouteTarget::Member(_, ClientReception::NoAddress))
         {
             return outage;
@@ -293,14 +293,9 @@ impl StatusInputs<'_> {
         if self.engine.read_error().is_some_and(ErrorExplanation::is_failure_of_ec2) {
             return outage.then("start one of the lost hosts; no route can change while EC2 itself fails");
         }
-        let is_survivor = |m: &&ObservedMember<'_>| {
-            self.is_reporting(&m.name)
-                && rescue::can_serve(&self.member_entry(m))
-                && !outage.members.contains(&m.name)
-        };
-        let survivors = members.iter().filter(is_survivor);
+        let survivors = members.iter().filter(|m| self.is_survivor(m, &outage));
         let survivor = survivors.min_by_key(|m| {
-            (!refuges.iter().any(|name| name.as_str() == m.name), m.name != self.config.member.as_str())
+            (!alternatives.iter().any(|name| name.as_str() == m.name), m.name != self.config.member.as_str())
         });
         let Some(step) = survivor.map(|survivor| rescue::without_majority(&survivor.name)) else {
             return outage
@@ -314,6 +309,12 @@ impl StatusInputs<'_> {
             Some(error) => outage.first(&format!("EC2 throttles the account: {}", error.remedy)),
             None => outage,
         }
+    }
+
+    fn is_survivor(&self, m: &ObservedMember<'_>, outage: &Problem) -> bool {
+        self.is_reporting(&m.name)
+            && rescue::can_serve(&self.member_entry(m))
+            && !outage.members.contains(&m.name)
     }
 
     /// Advises first to make the change by hand that the owner cannot make, unless EC2 would throttle that call too.

@@ -22,16 +22,7 @@ pub(super) fn closed_port(member: &ObservedMember<'_>, who: &NameList) -> Option
 fn failed_probes(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let port = member.haproxy.closed_port?;
     let cause = format!("no other member can connect to its port {port}");
-    let closed = |more: &str| {
-        let is_unbound = member.peer.declared.unbound_ports().any(|unbound| unbound == port);
-        Problem::new(ProblemKind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
-            .because(&format!("{cause}{more}"))
-            .with_remedy(if is_unbound {
-                "add a bind line for that port to haproxy.cfg"
-            } else {
-                CHECK_FILTERS
-            })
-    };
+    let closed = |more: &str| port_closed(member, who, port, &format!("{cause}{more}"));
     Some(match member.peer.port_finding? {
         PortFinding::Unreachable => closed(""),
         PortFinding::Reported => closed(", and policy.on_unreachable is \"report\""),
@@ -57,4 +48,11 @@ fn failed_probes(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem>
                 )
         }
     })
+}
+
+fn port_closed(member: &ObservedMember<'_>, who: &NameList, port: u16, cause: &str) -> Problem {
+    let is_unbound = member.peer.declared.unbound_ports().any(|unbound| unbound == port);
+    Problem::new(ProblemKind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
+        .because(cause)
+        .with_remedy(if is_unbound { "add a bind line for that port to haproxy.cfg" } else { CHECK_FILTERS })
 }

@@ -147,9 +147,8 @@ impl StatusInputs<'_> {
                 "no majority: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
-        let has_expired =
-            |m: &&ObservedMember<'_>| m.certificate().is_some_and(|of| of.until <= clock::wall());
-        let expired: Vec<&String> = members.iter().filter(has_expired).map(|m| &m.name).collect();
+        let expired: Vec<&String> =
+            members.iter().filter(|m| has_expired_certificate(m)).map(|m| &m.name).collect();
         let is_valid = |name: &Name| !expired.iter().any(|expired| *expired == name.as_str());
         if !expired.is_empty() && (!is_valid(&self.config.member) || !self.engine.is_majority(is_valid)) {
             return expired_certificates(result, &NameList::of(&expired))
@@ -201,31 +200,19 @@ impl StatusInputs<'_> {
     }
 
     fn is_emptied(&self, member: &str) -> bool {
-        let is_it =
-            |(name, loss): (&Name, &DataLossKind)| name.as_str() == member && *loss == DataLossKind::Emptied;
-        self.lost_data.iter().any(is_it) && !self.is_reporting(member)
+        self.lost_data.iter().any(|(name, loss)| name.as_str() == member && *loss == DataLossKind::Emptied)
+            && !self.is_reporting(member)
     }
 
     /// Returns the most serious problem of member `m`, with its remedy.
     fn worst_problem(&self, m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
-        let may_not_own = || {
-            let problem = Problem::new(
-                ProblemKind::NotEligible,
-                format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
-            )
-            .because_of(&m.ineligibility());
-            if m.aws.interface_problem.is_some() && who.are_several() {
-                return problem.with_remark("vipctl doctor prints the step for each of them");
-            }
-            problem
-        };
         if !m.is_reachable {
             return match self.wrong_address(m) {
                 _ if self.is_outside_cluster() => None,
                 _ if self.engine.is_restart_awaited(&m.description.name) => Some(restarting(who)),
                 Some(problem) => Some(problem),
                 None if !self.is_reporting(&m.name) => Some(self.silence_problem(m, who)),
-                None if m.peer.ineligible.is_some() => Some(may_not_own()),
+                None if m.peer.ineligible.is_some() => Some(may_not_own(m, who)),
                 None => Some(self.not_acknowledging(m)),
             };
         }
@@ -237,7 +224,7 @@ impl StatusInputs<'_> {
             return Some(not_healthy(m, who));
         }
         if m.peer.ineligible.is_some() && !m.description.witness {
-            return Some(may_not_own());
+            return Some(may_not_own(m, who));
         }
         if let Some(error) = &m.aws.ec2_problem {
             let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
@@ -265,7 +252,7 @@ impl StatusInputs<'_> {
         &self,
         m: &'m ObservedMember<'_>,
     ) -> Vec<(&'m RouteResource, &'m ErrorExplanation)> {
-        let mut denials = Vec::from_iter(m.aws.denials.iter().map(|(resource, (why, _))| (resource, why)));
+        let mut denials: Vec<_> = m.aws.denials.iter().map(|(resource, (why, _))| (resource, why)).collect();
         if !denials.is_empty()
             && self.engine.observed().is_some()
             && m.wire.configured_tables == self.configured_tables()
@@ -369,11 +356,27 @@ impl StatusInputs<'_> {
     }
 }
 
-fn held_move_problem(StayingClients { member: on, resources, why, .. }: StayingClients) -> Problem {
+fn has_expired_certificate(m: &ObservedMember<'_>) -> bool {
+    m.certificate().is_some_and(|of| of.until <= clock::wall())
+}
+
+fn may_not_own(m: &ObservedMember<'_>, who: &NameList) -> Problem {
+    let problem = Problem::new(
+        ProblemKind::NotEligible,
+        format!("{who} {} not allowed to become the owner", who.pick("is", "are")),
+    )
+    .because_of(&m.ineligibility());
+    if m.aws.interface_problem.is_some() && who.are_several() {
+        return problem.with_remark("vipctl doctor prints the step for each of them");
+    }
+    problem
+}
+
+fn held_move_problem(StayingClients { member, resources, why, .. }: StayingClients) -> Problem {
     let ids = NameList::of(&resources);
     let subject = if resources.is_empty() { "the VIP".to_owned() } else { ids.to_string() };
-    let summary = format!("{subject} {} on {on}", ids.pick("stays", "stay"));
-    Problem::new(ProblemKind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
+    let summary = format!("{subject} {} on {member}", ids.pick("stays", "stay"));
+    Problem::new(ProblemKind::ClientsStay, summary).because(&why).of_members([member]).of_resources(resources)
 }
 
 fn restarting(who: &NameList) -> Problem {
@@ -450,14 +453,17 @@ pub(super) fn open_port_remedy(peer: &str) -> String {
 /// One problem for each setting that is not the same on every member.
 fn differing_settings(status: &proto::Status) -> Vec<Problem> {
     let all = differences(&status.members);
-    let problem = |of_setting: &[SettingDifference]| {
-        let values: Vec<String> = of_setting.iter().map(ToString::to_string).collect();
-        Some(
-            Problem::new(ProblemKind::SettingsDiffer, values.join("; "))
-                .with_remedy(of_setting.first()?.remedy(status.set_up_by_init)),
-        )
-    };
-    all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
+    all.chunk_by(|one, next| one.what == next.what)
+        .filter_map(|of_setting| differing_setting(status, of_setting))
+        .collect()
+}
+
+fn differing_setting(status: &proto::Status, of_setting: &[SettingDifference]) -> Option<Problem> {
+    let values: Vec<String> = of_setting.iter().map(ToString::to_string).collect();
+    Some(
+        Problem::new(ProblemKind::SettingsDiffer, values.join("; "))
+            .with_remedy(of_setting.first()?.remedy(status.set_up_by_init)),
+    )
 }
 
 fn refused_config(m: &ObservedMember<'_>, who: &NameList, is_set_up_by_init: bool) -> Option<Problem> {

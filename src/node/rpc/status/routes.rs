@@ -20,7 +20,7 @@ impl StatusInputs<'_> {
     pub(super) fn vip_routes(&self) -> Vec<proto::VipRoutes> {
         let owner = self.engine.ledger().owner().map(ToString::to_string);
         let tables = self.engine.managed_tables();
-        let overlay = |vip: &Vip| proto::VipRoutes {
+        let overlay = self.config.vip.addresses.iter().map(|vip: &Vip| proto::VipRoutes {
             address: vip.to_string(),
             owner: owner.clone(),
             routes: tables
@@ -28,24 +28,30 @@ impl StatusInputs<'_> {
                 .map(|table| self.route(&RouteKey::Overlay { table: table.clone(), vip: *vip }))
                 .collect(),
             allocation: None,
+        });
+        let elastic = self
+            .config
+            .vip
+            .elastic_ips
+            .iter()
+            .map(|allocation| self.elastic_ip_routes(allocation, owner.clone()));
+        overlay.chain(elastic).collect()
+    }
+
+    fn elastic_ip_routes(&self, allocation: &AllocationId, owner: Option<String>) -> proto::VipRoutes {
+        let found = self.engine.observed().and_then(|observed| observed.elastic_ips.get(allocation));
+        let route = self.route(&RouteKey::Elastic { allocation: allocation.clone() });
+        let private_ip = if route.target.is_some() {
+            found.and_then(|ip| ip.association.as_ref()?.private_ip)
+        } else {
+            None
         };
-        let elastic = |allocation: &AllocationId| {
-            let found = self.engine.observed().and_then(|observed| observed.elastic_ips.get(allocation));
-            let route = self.route(&RouteKey::Elastic { allocation: allocation.clone() });
-            let private_ip = if route.target.is_some() {
-                found.and_then(|ip| ip.association.as_ref()?.private_ip)
-            } else {
-                None
-            };
-            proto::VipRoutes {
-                address: found.map_or_else(|| allocation.to_string(), |ip| format!("{}/32", ip.public_ip)),
-                owner: owner.clone(),
-                routes: vec![proto::Route { private_ip: private_ip.map(|ip| ip.to_string()), ..route }],
-                allocation: Some(allocation.to_string()),
-            }
-        };
-        let vip = &self.config.vip;
-        vip.addresses.iter().map(overlay).chain(vip.elastic_ips.iter().map(elastic)).collect()
+        proto::VipRoutes {
+            address: found.map_or_else(|| allocation.to_string(), |ip| format!("{}/32", ip.public_ip)),
+            owner,
+            routes: vec![proto::Route { private_ip: private_ip.map(|ip| ip.to_string()), ..route }],
+            allocation: Some(allocation.to_string()),
+        }
     }
 
     fn route(&self, key: &RouteKey) -> proto::Route {

@@ -68,17 +68,12 @@ impl StatusInputs<'_> {
         let may_be_swapped = !route.in_sync && may_be_stale && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
-        // The packets of an Elastic IP are never forwarded.
-        let forwards_to = |member: &'a ObservedMember<'a>| match vip.allocation {
-            None => member.forwarding.forwards_to.as_ref().map(Name::as_str),
-            Some(_) => None,
-        };
         let former_assignee = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let is_assigned = ledger.assignment.assignees.contains_key(&resource);
         // Check whether the route's previous target is forwarding packets. If it is, clients reach the same assignee
         // whether or not the swap has succeeded.
         let forwarder = named(former_assignee.or(ledger.last_confirmed_owner()))
-            .filter(|entry| forwards_to(entry).is_some());
+            .filter(|entry| forwarding_target(vip, entry).is_some());
         let member = if is_read && may_be_swapped {
             forwarder
         } else if is_read && route.state() != RouteState::Active {
@@ -116,7 +111,7 @@ impl StatusInputs<'_> {
             }
             _ => JudgedRouteTarget::Unknown,
         };
-        match forwards_to(entry) {
+        match forwarding_target(vip, entry) {
             _ if member.is_none() => presumed,
             None => JudgedRouteTarget::Member(entry, reception),
             // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
@@ -156,6 +151,14 @@ impl StatusInputs<'_> {
             |m: &ObservedMember<'_>| m.is_reachable && m.name != last.as_str() && m.forwarding.has_traffic;
         let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
         (!may_be_swapped && !is_rescued).then_some(last)
+    }
+}
+
+/// The packets of an Elastic IP are never forwarded.
+fn forwarding_target<'a>(vip: &proto::VipRoutes, member: &'a ObservedMember<'_>) -> Option<&'a str> {
+    match vip.allocation {
+        None => member.forwarding.forwards_to.as_ref().map(Name::as_str),
+        Some(_) => None,
     }
 }
 

@@ -86,7 +86,7 @@ fn remarks(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> Vec
     let unused = "or delete the route if no client in that table's subnets uses the VIP";
     let firewall = format!(
         "unless {} is a firewall on the path to the VIP: then leave the table as it is",
-        Vec::from_iter(foreign.iter().copied()).join(" or ")
+        foreign.iter().copied().collect::<Vec<_>>().join(" or ")
     );
     let unused = config.aws.route_table_tag.is_none().then(|| unused.to_owned());
     unused.into_iter().chain((!foreign.is_empty()).then_some(firewall)).collect()

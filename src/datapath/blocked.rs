@@ -16,7 +16,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<Event>) {
     let mut reported = None;
     loop {
-        // A missing interface is reported separately (`Addresses::watch_interface`).
+        // A missing interface is reported separately (`KernelVipInterface::watch_interface`).
         let blocked =
             if exists(&interface) { blocked(&vips, &interface, &switches(&interface)) } else { None };
         if blocked != reported {

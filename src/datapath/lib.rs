@@ -4,9 +4,9 @@
 //! Invariant: taking clients from another member needs a permit. Giving them up never does.
 //!
 //! ```text
-//!   driver --add, remove--> Addresses --a socket per request--> kernel
-//!   driver <----watch------ watcher  <--list--------------------  |
-//!                             ^------a monitor socket-------------'
+//!   driver --add, remove--> KernelVipInterface --a socket per request--> kernel
+//!   driver <----watch------ watcher  <--list-----------------------------  |
+//!                             ^------a monitor socket----------------------'
 //! ```
 //!
 //! A message on the monitor socket is used only as a signal to list the addresses again. A lost message (netlink(7),

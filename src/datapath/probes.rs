@@ -1,9 +1,9 @@
 //! The task that probes the other members' service ports, following the plan from [`decide`](vipd_engine::decide).
 //!
 //! ```text
-//!   driver --ProbePlan--> task --half a handshake--> the other members' kernels
-//!          <--ProbeView--      --a connection------> the HAProxy of a member whose vipd is silent
-//!                              --lists sockets-----> this host's kernel
+//!   driver --PortProbePlan--> task --half a handshake--> the other members' kernels
+//!          <--PortProbeView--      --a connection------> the HAProxy of a member whose vipd is silent
+//!                                  --lists sockets-----> this host's kernel
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,20 +117,10 @@ impl<P: PortProber> PortProbeTask<P> {
         let mut plans = self.plan.clone();
         let mut pause = FIRST_LIST_INTERVAL;
         let mut sockets = ListenerTracker::default();
-        let relevant = |plan: &PortProbePlan| {
-            let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
-            (
-                plan.lists_ports,
-                plan.named_ports.clone(),
-                plan.private_ips.clone(),
-                haproxy,
-                plan.suspected_ports,
-            )
-        };
         loop {
             let plan = plans.borrow_and_update().clone();
             let began = clock::now();
-            let listed = relevant(&plan);
+            let listed = listing_inputs(&plan);
             let until_settled = sockets.follow(began, &plan);
             if plan.lists_ports {
                 let wanted = WantedServicePorts {
@@ -153,12 +143,14 @@ impl<P: PortProber> PortProbeTask<P> {
                 // An HAProxy that does not pass its checks may not have bound its ports yet.
                 parts.retain(|_, state| plan.is_healthy || state.works());
                 self.change_view(|view| {
-                    (view.own_ports, view.parts, view.service_frontends) = (addresses, parts, frontends);
+                    view.own_ports = addresses;
+                    view.parts = parts;
+                    view.service_frontends = frontends;
                     view.check_intervals = check_intervals;
                 });
             }
             let wait = until_settled.map_or(pause, |left| left.min(pause));
-            until(&mut plans, Some(wait), |plan| relevant(plan) != listed).await;
+            until(&mut plans, Some(wait), |plan| listing_inputs(plan) != listed).await;
             pause = (pause * 2).min(LIST_INTERVAL);
         }
     }
@@ -170,14 +162,11 @@ impl<P: PortProber> PortProbeTask<P> {
         loop {
             let PortProbePlan { targets, expected_ports, .. } = plans.borrow_and_update().clone();
             let now = clock::now();
-            let is_listed = |(name, address): &(Name, SocketAddr)| {
-                targets.get(name).is_some_and(|(all, _)| all.contains(address))
-            };
             ports.retain(|key, port| {
-                is_listed(key)
+                is_target(&targets, key)
                     || port.asked.is_some_and(|at| port.has_answered && now.since(at) < UNLISTED_MEMORY)
             });
-            let found = summary(ports.iter().filter(|(key, _)| is_listed(key)), expected_ports);
+            let found = summary(ports.iter().filter(|(key, _)| is_target(&targets, key)), expected_ports);
             let mut next = None;
             for (name, (addresses, is_urgent)) in &targets {
                 let open = found.get(name).map_or_default(|ports| ports.open);
@@ -187,14 +176,18 @@ impl<P: PortProber> PortProbeTask<P> {
                         expected_ports.contains(address.port()) && !open.contains(address.port());
                     let port = ports.entry((name.clone(), *address)).or_default();
                     if port.due(*is_urgent, is_expected).is_some_and(|due| due <= now) {
-                        (port.asked, port.is_in_flight) = (Some(now), true);
+                        port.asked = Some(now);
+                        port.is_in_flight = true;
                         probes.push(self.probe(name.clone(), *address));
                     }
                     next = next.into_iter().chain(port.due(*is_urgent, is_expected)).min();
                 }
             }
-            let refusing = refusing(ports.iter().filter(|(key, _)| is_listed(key)));
-            self.change_view(|view| (view.ports, view.refusing_members) = (found, refusing));
+            let refusing = refusing(ports.iter().filter(|(key, _)| is_target(&targets, key)));
+            self.change_view(|view| {
+                view.ports = found;
+                view.refusing_members = refusing;
+            });
             let is_outdated =
                 |plan: &PortProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
             tokio::select! {
@@ -203,7 +196,8 @@ impl<P: PortProber> PortProbeTask<P> {
                     let is_open = outcome == Some(true);
                     port.is_refused = outcome == Some(false);
                     port.misses = if is_open { 0 } else { port.misses.saturating_add(1) };
-                    (port.has_answered, port.is_in_flight) = (port.has_answered || is_open, false);
+                    port.has_answered |= is_open;
+                    port.is_in_flight = false;
                 },
                 () = until(&mut plans, next.map(|due| due.since(now)), is_outdated) => {}
             }
@@ -279,7 +273,8 @@ impl<P: PortProber> PortProbeTask<P> {
     /// Lists the clients' connections repeatedly. If a connection has appeared since the previous listing, its local
     /// port must still be completing handshakes.
     async fn sample(&self) {
-        let (mut known, mut pause): (Option<ClientsByPort>, _) = (None, FIRST_SAMPLE_INTERVAL);
+        let mut known: Option<ClientsByPort> = None;
+        let mut pause = FIRST_SAMPLE_INTERVAL;
         let mut handshakes = BTreeMap::new();
         loop {
             let began = clock::now();
@@ -287,10 +282,11 @@ impl<P: PortProber> PortProbeTask<P> {
             if let Some(mut found) = self.prober.clients(private_ips).await {
                 found.retain(|port, _| self.view.borrow().own_ports.iter().any(|own| own.port() == *port));
                 if let Some(known) = &known {
-                    let is_new = |port| {
-                        known.get(port).zip(found.get(port)).is_none_or(|(old, all)| !all.is_subset(old))
-                    };
-                    handshakes.extend(found.keys().filter(|port| is_new(*port)).map(|port| (*port, began)));
+                    for (port, clients) in &found {
+                        if known.get(port).is_none_or(|old| !clients.is_subset(old)) {
+                            handshakes.insert(*port, began);
+                        }
+                    }
                     handshakes.retain(|_, at| began.since(*at) < HANDSHAKE_MEMORY);
                     self.change_view(|view| view.handshakes = Some(handshakes.keys().copied().collect()));
                 }
@@ -366,6 +362,19 @@ impl<P: PortProber> PortProbeTask<P> {
     }
 }
 
+/// The parts of the plan whose change calls for a new listing of this member's ports.
+fn listing_inputs(plan: &PortProbePlan) -> impl PartialEq + use<> {
+    let haproxy = (plan.is_healthy, plan.haproxy_process, plan.are_frontends_enabled);
+    (plan.lists_ports, plan.named_ports.clone(), plan.private_ips.clone(), haproxy, plan.suspected_ports)
+}
+
+fn is_target(
+    targets: &BTreeMap<Name, (Vec<SocketAddr>, bool)>,
+    (name, address): &(Name, SocketAddr),
+) -> bool {
+    targets.get(name).is_some_and(|(all, _)| all.contains(address))
+}
+
 /// One refused port is not enough. A closed port is probed rarely, so its refusal may date from before a pause.
 fn refusing<'a>(
     probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a PortProbeState)>,
@@ -377,18 +386,19 @@ fn refusing<'a>(
     members.into_iter().filter(|(_, is_refused)| *is_refused).map(|(name, _)| name.clone()).collect()
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PortReachability {
+    Unanswered,
+    Open,
+    Closed,
+}
+
 /// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses, and as
 /// unanswered if it is `expected` and has never answered at any.
 fn summary<'a>(
     probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a PortProbeState)>,
     expected: PortSet,
 ) -> BTreeMap<Name, ProbedPorts> {
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    enum PortReachability {
-        Unanswered,
-        Open,
-        Closed,
-    }
     let mut members: BTreeMap<&Name, BTreeMap<u16, PortReachability>> = BTreeMap::new();
     for ((name, address), port) in probed {
         let state = match (port.has_answered, port.is_closed()) {
@@ -400,16 +410,16 @@ fn summary<'a>(
         let known = members.entry(name).or_default().entry(address.port()).or_insert(state);
         *known = state.max(*known);
     }
-    let ports = |all: &BTreeMap<u16, PortReachability>| {
-        let those =
-            |wanted| all.iter().filter(|(_, state)| **state == wanted).map(|(port, _)| *port).collect();
-        ProbedPorts {
-            open: those(PortReachability::Open),
-            closed: those(PortReachability::Closed),
-            unanswered: those(PortReachability::Unanswered),
-        }
-    };
-    members.into_iter().map(|(name, all)| (name.clone(), ports(&all))).collect()
+    members.into_iter().map(|(name, all)| (name.clone(), group_by_reachability(&all))).collect()
+}
+
+fn group_by_reachability(all: &BTreeMap<u16, PortReachability>) -> ProbedPorts {
+    let those = |wanted| all.iter().filter(|(_, state)| **state == wanted).map(|(port, _)| *port).collect();
+    ProbedPorts {
+        open: those(PortReachability::Open),
+        closed: those(PortReachability::Closed),
+        unanswered: those(PortReachability::Unanswered),
+    }
 }
 
 #[cfg(test)]

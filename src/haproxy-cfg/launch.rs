@@ -50,7 +50,8 @@ impl HaproxyInvocation {
         if paths.is_empty() || !paths.iter().all(|path| path.starts_with('/')) {
             doubt.get_or_insert(HaproxyCfgUncertainty::Guessed);
         }
-        let mut arguments = Vec::from_iter(paths.iter().map(|path| path.trim_start_matches('/').to_owned()));
+        let mut arguments: Vec<String> =
+            paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect();
         if arguments.is_empty() {
             arguments.push("etc/haproxy/haproxy.cfg".to_owned());
         }

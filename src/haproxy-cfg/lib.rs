@@ -3,7 +3,7 @@
 //! Invariant: what the files do not tell is unknown, and never a guess. The parser evaluates no `.if`, and resolves no host name.
 //!
 //! ```text
-//!   unit --> launch --paths, variables--> files --lines--> words --> parser --> Config --> intervals
+//!   unit --> launch --paths, variables--> files --lines--> words --> parser --> ParsedHaproxyCfg --> intervals
 //!                                                                '--> digest
 //! ```
 

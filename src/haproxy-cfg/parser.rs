@@ -76,7 +76,8 @@ impl HaproxyCfgParser {
             self.apply(file, number, &line.written);
         } else {
             let words = line.expand(&self.variables);
-            self.apply(file, number, &Vec::from_iter(words.iter().map(String::as_str)));
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            self.apply(file, number, &words);
         }
     }
 
@@ -243,12 +244,14 @@ impl HaproxyCfgParser {
     }
 
     fn add_defaults(&mut self, name: String, settings: ProxySectionSettings, is_conditional: bool) {
-        let replacing = |earlier: &ProxySectionSettings| {
-            if is_conditional { earlier.either(&settings) } else { settings.clone() }
-        };
-        self.latest_defaults = replacing(&self.latest_defaults);
-        let named = replacing(self.named_defaults.get(&name).unwrap_or(&settings));
-        self.named_defaults.insert(name, named);
+        if is_conditional {
+            self.latest_defaults = self.latest_defaults.either(&settings);
+            let named = self.named_defaults.get(&name).unwrap_or(&settings).either(&settings);
+            self.named_defaults.insert(name, named);
+        } else {
+            self.latest_defaults = settings.clone();
+            self.named_defaults.insert(name, settings);
+        }
     }
 
     fn shared(&mut self, proxy: ProxySection) -> Arc<ProxySection> {

@@ -69,7 +69,10 @@ pub(crate) fn is_close(name: &str, value: &str) -> bool {
 pub fn error_file_closes(text: &str) -> bool {
     let head = text.lines().take_while(|line| !line.is_empty());
     let mut headers = head.filter_map(|line| line.split_once(':'));
-    let delimits =
-        |name: &str| ["content-length", "transfer-encoding"].contains(&&*name.to_ascii_lowercase());
-    !headers.clone().any(|(name, _)| delimits(name)) || headers.any(|(name, value)| is_close(name, value))
+    !headers.clone().any(|(name, _)| delimits_body(name))
+        || headers.any(|(name, value)| is_close(name, value))
+}
+
+fn delimits_body(header: &str) -> bool {
+    ["content-length", "transfer-encoding"].contains(&&*header.to_ascii_lowercase())
 }

@@ -78,7 +78,8 @@ impl AclCondition {
             let test = match word.trim_start_matches('!') {
                 "" => continue,
                 "{" => {
-                    AclTest::parse(&Vec::from_iter(words.by_ref().take_while(|word| *word != "}")), section)
+                    let inner: Vec<_> = words.by_ref().take_while(|word| *word != "}").collect();
+                    AclTest::parse(&inner, section)
                 }
                 name => acls.get(name).cloned(),
             };

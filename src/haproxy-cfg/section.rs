@@ -123,14 +123,14 @@ impl CfgSection {
         self.proxy.used_backends.insert(name.to_owned());
         let AclCondition { backends, tests } = AclCondition::parse(condition, &self.name, &self.acls);
         for (backend, applies) in backends {
-            let page = match (applies, backend == name) {
+            let target = match (applies, backend == name) {
                 (true, false) => FallbackTarget::Backend(name.to_owned()),
                 (false, true) => FallbackTarget::DefaultBackend,
                 _ => continue,
             };
             self.proxy.fallbacks.push(BackendFallbackRule {
                 backend,
-                target: page,
+                target,
                 takes_all: tests == 1,
                 place: place.shown(),
             });
@@ -154,10 +154,10 @@ impl CfgSection {
             first.get_or_insert_with(|| response.clone());
         }
         for (backend, _) in backends.into_iter().filter(|(_, applies)| *applies) {
-            let page = FallbackTarget::Own(response.clone());
+            let target = FallbackTarget::Own(response.clone());
             self.proxy.fallbacks.push(BackendFallbackRule {
                 backend,
-                target: page,
+                target,
                 takes_all: tests == 1,
                 place: place.shown(),
             });

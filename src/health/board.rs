@@ -167,7 +167,8 @@ impl HealthBoard {
         if let Some(HaproxyReading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
             state.unread_since = None;
             state.delay = delay.map(|why| (now, why)).or(state.delay.take());
-            (state.second_haproxy.newest, state.second_haproxy.is_reading_outdated) = (process, false);
+            state.second_haproxy.newest = process;
+            state.second_haproxy.is_reading_outdated = false;
             state.idle_at = is_idle.then_some(now);
             state.no_slot_at.retain(|_, at| now - *at < NO_SLOT_MEMORY);
             state.no_slot_at.extend(no_slot.into_iter().map(|limit| (limit, now)));
@@ -176,7 +177,8 @@ impl HealthBoard {
         } else {
             let checkup = state.checkup();
             if checkup.has_local_failure() {
-                (state.proxies_down, state.second_haproxy.newest) = (None, None);
+                state.proxies_down = None;
+                state.second_haproxy.newest = None;
             }
             let is_unexplained = checkup.health == Health::Healthy && checkup.busy.is_none();
             state.unread_since = is_unexplained.then(|| state.unread_since.unwrap_or(now));

@@ -200,7 +200,7 @@ pub(super) struct RestoredBackendTracker {
 }
 
 impl RestoredBackendTracker {
-    /// Returns [`vipd_model::Backends::restored`]. `seen_at` is when the servers had the `watched` evidence.
+    /// Returns [`vipd_model::BackendStates::restored`]. `seen_at` is when the servers had the `watched` evidence.
     pub(super) fn on_reading(
         &mut self,
         seen_at: Instant,

@@ -161,7 +161,8 @@ impl HttpCheck {
                     self.asking = Some(Box::pin(held.ask(target.clone())));
                 }
                 if let Some(asking) = &mut self.asking {
-                    (self.held, self.asking) = (asking.await, None);
+                    self.held = asking.await;
+                    self.asking = None;
                     is_held_served = self.held.is_some();
                 }
                 pending().await

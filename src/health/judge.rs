@@ -127,23 +127,28 @@ impl HealthJudge {
             // The process was never seen alive, so its absence is not a failure. Also reset the count of earlier
             // failures, because the process that caused them is gone.
             HealthProbeResult::Absent(why) => {
-                (self.streak, self.inconclusive) = (0, Some(Health::Absent(why)))
+                self.streak = 0;
+                self.inconclusive = Some(Health::Absent(why));
             }
             HealthProbeResult::Mute(why) => {
-                (self.streak, self.inconclusive) = (0, Some(Health::Unknown(why)))
+                self.streak = 0;
+                self.inconclusive = Some(Health::Unknown(why));
             }
         }
     }
 
     /// Sets the assessment from `probe` alone, bypassing the `rise` and `fall` thresholds.
     pub(super) fn decide(&mut self, probe: &HealthProbeResult) {
-        (self.condition, self.streak) = (RiseFallState::Unjudged, 0);
+        self.condition = RiseFallState::Unjudged;
+        self.streak = 0;
         (0..self.fall).for_each(|_| self.note(probe.clone()));
     }
 
     /// Sets new thresholds and resets the count of consecutive probes. The current assessment is kept.
     pub(super) fn set_limits(&mut self, rise: u32, fall: u32) {
-        (self.rise, self.fall, self.streak) = (rise.max(1), fall.max(1), 0);
+        self.rise = rise.max(1);
+        self.fall = fall.max(1);
+        self.streak = 0;
     }
 
     /// Returns how much longer the other members may need to detect the latest failure, if each probes once per

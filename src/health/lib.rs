@@ -8,11 +8,11 @@
 //! URL. If HAProxy stops listening on the socket, it always counts as unhealthy.
 //!
 //! ```text
-//!   RuntimeSocket --Probe--> Judge --Assessment--+
-//!   HttpCheck ------Probe--> Judge --Assessment--+--> Board --> watch<Checkup> --> driver
-//!   TcpCheck -------Probe--> Judge --Assessment--+
-//!   Poller --> Reader -+----------------Reading--+
-//!                      '--Sample--> counts --> watch<ServiceCounts> --> reports
+//!   RuntimeSocketCheck --HealthProbeResult--> HealthJudge --HealthAssessment--+
+//!   HttpCheck -----------HealthProbeResult--> HealthJudge --HealthAssessment--+--> HealthBoard --> watch<HealthSummary> --> driver
+//!   TcpCheck ------------HealthProbeResult--> HealthJudge --HealthAssessment--+
+//!   StatsPoller --> StatsInterpreter -+-----------------------HaproxyReading--+
+//!                                     '--ServiceCountsSample--> counts --> watch<ServiceCounts> --> reports
 //! ```
 //!
 //! Each check sends one probe at a time, with a deadline. The check's `HealthJudge` counts the results and produces the

@@ -47,13 +47,14 @@ pub(super) fn delay(
 }
 
 fn throttle(info: &ShowInfoResponse<'_>, proxies: &[ProxyStats]) -> Option<String> {
-    let queue = || {
-        let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
-        Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
-    };
     global(info, &GLOBAL_RATES, REACHED_PERCENT)
         .or_else(|| frontend(proxies, |proxy| proxy.rate, "rate-limit"))
-        .or_else(queue)
+        .or_else(|| backend_queue(proxies))
+}
+
+fn backend_queue(proxies: &[ProxyStats]) -> Option<String> {
+    let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
+    Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
 }
 
 fn frontend(proxies: &[ProxyStats], usage: fn(&ProxyStats) -> LimitUsage, setting: &str) -> Option<String> {

@@ -99,15 +99,15 @@ impl StatsPoller {
         let SupplementaryStats { servers, counters } =
             self.supplement(now, &overview, needs_servers, on_load).await;
         attempt.is_too_large = needs_servers && self.has_too_many_servers;
-        let reader = Arc::clone(&self.interpreter);
-        let interpret = move || {
-            let mut reader = reader.lock();
+        let interpreter = Arc::clone(&self.interpreter);
+        attempt.reading = query::evaluate(outcome.bytes, &self.overview_worker, move || {
+            let mut interpreter = interpreter.lock();
             if let Some(StatsSnapshot { at, overview, servers }) = counters {
-                reader.measure(at, &overview, servers.as_deref());
+                interpreter.measure(at, &overview, servers.as_deref());
             }
-            reader.interpret(now, Arc::unwrap_or_clone(overview), servers.as_deref())
-        };
-        attempt.reading = query::evaluate(outcome.bytes, &self.overview_worker, interpret).await;
+            interpreter.interpret(now, Arc::unwrap_or_clone(overview), servers.as_deref())
+        })
+        .await;
         attempt
     }
 

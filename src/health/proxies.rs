@@ -37,7 +37,7 @@ const OTHERS_DOWN_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct HaproxyReading {
     pub load: Option<HaproxyOverload>,
-    /// See [`vipd_model::Checkup::delay`].
+    /// See [`vipd_model::HealthSummary::delay`].
     pub delay: Option<String>,
     pub no_slot: BTreeSet<ExhaustedConnectionLimit>,
     /// HAProxy has processor time to spare.
@@ -45,7 +45,7 @@ pub(super) struct HaproxyReading {
     pub down: ProxyStates,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
-    /// This goes to `status`, and never into a [`vipd_model::Checkup`].
+    /// This goes to `status`, and never into a [`vipd_model::HealthSummary`].
     pub sample: ServiceCountsSample,
 }
 
@@ -87,14 +87,15 @@ impl StatsInterpreter {
 
     /// The list of servers may be large, so it is read only when it matters.
     pub(super) fn needs_servers(&self, now: Instant, overview: &StatsOverview) -> bool {
-        let lacks_active_servers = |proxy: &ProxyStats| {
-            (proxy.is_on_backups || proxy.is_down) && self.required.contains(&proxy.name)
-        };
         let may_have_queue = |proxy: &ProxyStats| proxy.has_queued_lately && proxy.sessions.used > 0;
         first_checks::is_new(&overview.info())
             || has_server(&overview.proxies) == Some(false)
-            || overview.proxies.iter().any(|proxy| lacks_active_servers(proxy) || may_have_queue(proxy))
+            || overview.proxies.iter().any(|proxy| self.lacks_active_servers(proxy) || may_have_queue(proxy))
             || self.meter.wants_servers(now)
+    }
+
+    fn lacks_active_servers(&self, proxy: &ProxyStats) -> bool {
+        (proxy.is_on_backups || proxy.is_down) && self.required.contains(&proxy.name)
     }
 
     /// Adds to the traffic that the next readings show. `servers` have to be of the same moment as `overview`.

@@ -166,19 +166,21 @@ impl TrafficMeter {
 
 impl TrafficSample {
     fn new(at: Instant, pid: u64, proxies: &[ProxyStats], servers: Option<&ServerStatsTable>) -> Self {
-        let counts = |is_frontend: bool| {
-            let rows = proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend);
-            rows.map(|proxy| (proxy.name.clone(), proxy.counts)).collect()
-        };
+        let frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
+        let backends = proxies.iter().filter(|proxy| !proxy.is_frontend);
         let summaries = servers.into_iter().flat_map(ServerStatsTable::by_backend);
         let begun = summaries.map(|(name, summary)| (name.to_owned(), summary.successes)).collect();
-        Self { at, pid, frontends: counts(true), backends: counts(false), begun }
+        Self { at, pid, frontends: counters_by_name(frontends), backends: counters_by_name(backends), begun }
     }
 
     fn growth_of(&self, proxy: &ProxyStats) -> Option<ProxyCounters> {
         let rows = if proxy.is_frontend { &self.frontends } else { &self.backends };
         Some(proxy.counts.since(*rows.get(&proxy.name)?))
     }
+}
+
+fn counters_by_name<'a>(proxies: impl Iterator<Item = &'a ProxyStats>) -> BTreeMap<String, ProxyCounters> {
+    proxies.map(|proxy| (proxy.name.clone(), proxy.counts)).collect()
 }
 
 /// A denial with a 4xx, or without a response, is left out, because it is meant for robots. One with a 5xx is a failure.
@@ -232,13 +234,10 @@ pub(super) fn handed_over(frontend: &ProxyStats, backend: &ProxyStats, proxies: 
     let ProxyCounters { sessions, http_requests, invalid, denied_requests, intercepted, .. } =
         frontend.counts;
     let arrived = if frontend.is_http { http_requests } else { sessions };
-    let open_elsewhere = |is_frontend: bool| {
-        let others =
-            proxies.iter().filter(|proxy| proxy.is_frontend == is_frontend && proxy.name != frontend.name);
-        sum(others.map(|proxy| proxy.sessions.used))
-    };
+    let others = proxies.iter().filter(|proxy| proxy.name != frontend.name);
+    let in_frontends = sum(others.clone().filter(|proxy| proxy.is_frontend).map(|proxy| proxy.sessions.used));
+    let in_backends = sum(others.filter(|proxy| !proxy.is_frontend).map(|proxy| proxy.sessions.used));
     // An open session may still be waiting for its backend, unless other backends have more sessions than other frontends.
-    let undecided =
-        frontend.sessions.used.saturating_sub(open_elsewhere(false).saturating_sub(open_elsewhere(true)));
+    let undecided = frontend.sessions.used.saturating_sub(in_backends.saturating_sub(in_frontends));
     arrived.saturating_sub(sum([backend.counts.sessions, invalid, denied_requests, intercepted, undecided]))
 }

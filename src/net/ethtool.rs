@@ -35,9 +35,11 @@ pub async fn statistics() -> io::Result<BTreeMap<String, EthtoolStatistics>> {
 
 /// Each statistic has a line `NAME: VALUE`.
 fn parse(output: &str) -> EthtoolStatistics {
-    let statistic = |line: &str| {
-        let (name, value) = line.rsplit_once(':')?;
-        Some((name.trim().to_owned(), value.trim().parse().ok()?))
-    };
-    output.lines().filter_map(statistic).collect()
+    output
+        .lines()
+        .filter_map(|line| {
+            let (name, value) = line.rsplit_once(':')?;
+            Some((name.trim().to_owned(), value.trim().parse().ok()?))
+        })
+        .collect()
 }

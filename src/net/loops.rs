@@ -207,11 +207,11 @@ impl BlackholeRuleInstaller {
 
     fn wanted(&self, family: IpFamily, priority: u32, outside: &[String]) -> BTreeSet<BlackholeRule> {
         let vips = self.vips.iter().filter(|vip| IpFamily::of(vip.ip()) == family);
-        let on = |vip: &Vip| {
-            let vip = *vip;
-            outside.iter().map(move |name| BlackholeRule { vip, interface: name.clone(), priority })
-        };
-        vips.flat_map(on).collect()
+        let mut rules = BTreeSet::new();
+        for &vip in vips {
+            rules.extend(outside.iter().map(|name| BlackholeRule { vip, interface: name.clone(), priority }));
+        }
+        rules
     }
 
     /// Returns the rules in `found` that vipd installed for `self.vips`, in this run or an earlier one. Rules for other
@@ -259,22 +259,29 @@ pub async fn outside_interfaces() -> Result<Vec<String>, NetlinkError> {
 
 /// Returns the interface of the default route in the main table. If there are several, the lowest metric wins.
 fn default_interface(routes: &[RouteMessage]) -> Option<u32> {
-    let is_default = |route: &&RouteMessage| {
-        route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN
-    };
-    let metric_and_interface = |route: &RouteMessage| {
-        let mut metric = 0;
-        let mut interface = None;
-        for attribute in &route.attributes {
-            match attribute {
-                RouteAttribute::Priority(priority) => metric = *priority,
-                RouteAttribute::Oif(index) => interface = Some(*index),
-                _ => {}
-            }
+    routes
+        .iter()
+        .filter(|route| is_default_route(route))
+        .filter_map(metric_and_interface)
+        .min()
+        .map(|(_, interface)| interface)
+}
+
+fn is_default_route(route: &RouteMessage) -> bool {
+    route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN
+}
+
+fn metric_and_interface(route: &RouteMessage) -> Option<(u32, u32)> {
+    let mut metric = 0;
+    let mut interface = None;
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Priority(priority) => metric = *priority,
+            RouteAttribute::Oif(index) => interface = Some(*index),
+            _ => {}
         }
-        Some((metric, interface?))
-    };
-    routes.iter().filter(is_default).filter_map(metric_and_interface).min().map(|(_, interface)| interface)
+    }
+    Some((metric, interface?))
 }
 
 /// Returns the output interfaces of all routes that have a gateway, in any routing table.
@@ -302,22 +309,29 @@ fn gateways(routes: &[RouteMessage]) -> BTreeSet<u32> {
 /// priority 0 unless somebody moved it. A blackhole rule ahead of the local lookup would drop packets that the VIP's
 /// owner has to accept. Returns `None` if there is no local lookup rule.
 fn behind_local(rules: &[RuleMessage]) -> Option<u32> {
-    let for_all = |m: &&RuleMessage| {
-        let narrows = |a: &RuleAttribute| {
-            !matches!(
-                a,
-                RuleAttribute::Priority(_)
-                    | RuleAttribute::Table(_)
-                    | RuleAttribute::Protocol(_)
-                    | RuleAttribute::SuppressPrefixLen(u32::MAX)
-            )
-        };
-        m.header.action == RuleAction::ToTable
-            && table(m) == LOCAL
-            && !m.header.flags.contains(RuleFlags::Invert)
-            && !m.attributes.iter().any(narrows)
-    };
-    rules.iter().filter(for_all).map(priority).max().and_then(|p| p.checked_add(1))
+    rules
+        .iter()
+        .filter(|rule| is_local_lookup_for_all(rule))
+        .map(priority)
+        .max()
+        .and_then(|p| p.checked_add(1))
+}
+
+fn is_local_lookup_for_all(rule: &RuleMessage) -> bool {
+    rule.header.action == RuleAction::ToTable
+        && table(rule) == LOCAL
+        && !rule.header.flags.contains(RuleFlags::Invert)
+        && !rule.attributes.iter().any(narrows_rule)
+}
+
+fn narrows_rule(attribute: &RuleAttribute) -> bool {
+    !matches!(
+        attribute,
+        RuleAttribute::Priority(_)
+            | RuleAttribute::Table(_)
+            | RuleAttribute::Protocol(_)
+            | RuleAttribute::SuppressPrefixLen(u32::MAX)
+    )
 }
 
 /// The rule's priority. The kernel omits the attribute if it is 0 (fib_nl_fill_rule in net/core/fib_rules.c).

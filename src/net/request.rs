@@ -121,31 +121,32 @@ pub async fn list_global(handle: &NetlinkHandle, index: u32) -> Result<Vec<IpAdd
 
 async fn addresses(handle: &NetlinkHandle, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
     let all = handle.dump(Message::GetAddress(AddressMessage::default())).await;
-    let of_interface = |entry| match entry {
+    let all = all.map_err(|e| NetlinkOperation::List.failed(e))?;
+    let of_interface = all.into_iter().filter_map(|entry| match entry {
         Message::NewAddress(address) if address.header.index == index => Some(address),
         _ => None,
-    };
-    Ok(all.map_err(|e| NetlinkOperation::List.failed(e))?.into_iter().filter_map(of_interface).collect())
+    });
+    Ok(of_interface.collect())
 }
 
 /// Returns the local address in `message`. On a point-to-point link IFA_ADDRESS is the other end's address, and
 /// IFA_LOCAL is ours (linux/if_addr.h). IPv6 messages usually have no IFA_LOCAL.
 fn local(message: &AddressMessage) -> Option<IpAddr> {
-    let of = |attribute: &AddressAttribute| match attribute {
+    let ranked = message.attributes.iter().filter_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some((0, *ip)),
         AddressAttribute::Address(ip) => Some((1, *ip)),
         _ => None,
-    };
-    message.attributes.iter().filter_map(of).min_by_key(|(rank, _)| *rank).map(|(_, ip)| ip)
+    });
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, ip)| ip)
 }
 
 /// Returns the remaining lifetime of the address in seconds, or [`FOREVER`] if the address is permanent.
 pub fn valid_s(message: &AddressMessage) -> u32 {
-    let valid = |attribute: &AddressAttribute| match attribute {
+    let valid = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::CacheInfo(info) => Some(info.ifa_valid),
         _ => None,
-    };
-    message.attributes.iter().find_map(valid).unwrap_or(FOREVER)
+    });
+    valid.unwrap_or(FOREVER)
 }
 
 /// Adds the address, or renews it if it exists. A `lifetime_s` of 0 makes the address permanent, even if it already

@@ -58,9 +58,11 @@ impl ServiceEndpoints<'_> {
     /// The service ports of a file without `health.service_ports`: the first port of each `bind` line that clients can
     /// reach.
     pub fn derived_ports(&self) -> BTreeSet<u16> {
-        let is_for_clients =
-            |bind: &&FrontendBind| self.has_elastic_ips || bind.ip.is_none_or(|ip| self.is_vip(ip));
-        self.binds.iter().filter(is_for_clients).map(|bind| *bind.ports.start()).collect()
+        self.binds.iter().filter(|bind| self.is_for_clients(bind)).map(|bind| *bind.ports.start()).collect()
+    }
+
+    fn is_for_clients(&self, bind: &FrontendBind) -> bool {
+        self.has_elastic_ips || bind.ip.is_none_or(|ip| self.is_vip(ip))
     }
 
     /// Offers the lowest [`PORTS_MAX`] service ports to the probes: at one own address for each IP version that clients use.
@@ -75,27 +77,36 @@ impl ServiceEndpoints<'_> {
         let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();
         let served = self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
         let versions: BTreeSet<bool> = served.map(|ip| ip.is_ipv6()).collect();
-        let addresses_of = |port: u16| {
-            let first = |is_ipv6: &bool| {
-                own.iter().find(|ip| {
-                    ip.is_ipv6() == *is_ipv6 && network.listens(**ip, port) && self.may_bind(**ip, port)
-                })
-            };
-            versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
-        };
         let ports = if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.clone() };
         // All members probe the same named ports, whichever of them listen here.
         let probed = ports.iter().copied().take(if wanted.named.is_empty() { usize::MAX } else { PORTS_MAX });
-        let found = probed.map(addresses_of).filter(|addresses| !addresses.is_empty());
+        let found = probed
+            .map(|port| self.probe_addresses(port, &own, &versions, network))
+            .filter(|addresses| !addresses.is_empty());
         let parts = self.parts(wanted, &own, network);
-        let is_served = |port: &u16| {
-            parts.get(&ServicePart::Port(*port)).is_none_or(|state| *state == ServicePartState::Served)
-        };
         OwnServicePorts {
             addresses: found.take(PORTS_MAX).flatten().collect(),
-            frontends: self.frontends_of(ports.into_iter().filter(is_served)),
+            frontends: self.frontends_of(ports.into_iter().filter(|port| is_served(&parts, *port))),
             parts,
         }
+    }
+
+    /// Returns the first of the `own` addresses that serves `port`, for each IP version. In `versions`, true means IPv6.
+    fn probe_addresses(
+        &self,
+        port: u16,
+        own: &[IpAddr],
+        versions: &BTreeSet<bool>,
+        network: &HostNetworkSnapshot,
+    ) -> Vec<SocketAddr> {
+        let mut addresses = Vec::new();
+        for &is_ipv6 in versions {
+            let first = own.iter().find(|ip| {
+                ip.is_ipv6() == is_ipv6 && network.listens(**ip, port) && self.may_bind(**ip, port)
+            });
+            addresses.extend(first.map(|ip| SocketAddr::new(*ip, port)));
+        }
+        addresses
     }
 
     /// Returns `None` unless each of the `ports` has a `bind` line.
@@ -119,31 +130,35 @@ impl ServiceEndpoints<'_> {
         if wanted.named.is_empty() {
             return BTreeMap::new();
         }
-        let for_clients = || self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
-        let of_port = |port: u16| {
-            if for_clients().any(|ip| network.listens(ip, port)) {
-                ServicePartState::Served
-            } else if own.iter().any(|ip| network.listens(*ip, port) && self.may_bind(*ip, port)) {
-                ServicePartState::HostOnly
-            } else {
-                ServicePartState::Lacking(PartFault::Unbound)
-            }
-        };
-        let of_addresses = |ips: &[IpAddr]| {
-            let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, *port));
-            if ips.iter().all(has_port) {
-                ServicePartState::Served
-            } else {
-                ServicePartState::Lacking(PartFault::Unbound)
-            }
-        };
-        let mut parts: BTreeMap<_, _> =
-            wanted.named.iter().map(|&port| (ServicePart::Port(port), of_port(port))).collect();
-        parts.extend(self.vips.iter().map(|vip| (ServicePart::Vip(*vip), of_addresses(&[vip.ip()]))));
+        let mut parts: BTreeMap<_, _> = wanted
+            .named
+            .iter()
+            .map(|&port| (ServicePart::Port(port), self.port_state(port, wanted, own, network)))
+            .collect();
+        parts.extend(
+            self.vips.iter().map(|vip| (ServicePart::Vip(*vip), address_state(&[vip.ip()], wanted, network))),
+        );
         if !wanted.private_ips.is_empty() {
-            parts.insert(ServicePart::ElasticIps, of_addresses(&wanted.private_ips));
+            parts.insert(ServicePart::ElasticIps, address_state(&wanted.private_ips, wanted, network));
         }
         parts
+    }
+
+    fn port_state(
+        &self,
+        port: u16,
+        wanted: &WantedServicePorts,
+        own: &[IpAddr],
+        network: &HostNetworkSnapshot,
+    ) -> ServicePartState {
+        let mut for_clients = self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
+        if for_clients.any(|ip| network.listens(ip, port)) {
+            ServicePartState::Served
+        } else if own.iter().any(|ip| network.listens(*ip, port) && self.may_bind(*ip, port)) {
+            ServicePartState::HostOnly
+        } else {
+            ServicePartState::Lacking(PartFault::Unbound)
+        }
     }
 
     fn is_vip(&self, ip: IpAddr) -> bool {
@@ -155,6 +170,23 @@ impl ServiceEndpoints<'_> {
         let binds = || self.binds.iter().filter(|bind| bind.ports.contains(&port));
         binds().next().is_none() || binds().any(|bind| bind.ip.is_none_or(|bound| bound == ip))
     }
+}
+
+fn address_state(
+    ips: &[IpAddr],
+    wanted: &WantedServicePorts,
+    network: &HostNetworkSnapshot,
+) -> ServicePartState {
+    let has_port = |ip: &IpAddr| wanted.named.iter().any(|port| network.listens(*ip, *port));
+    if ips.iter().all(has_port) {
+        ServicePartState::Served
+    } else {
+        ServicePartState::Lacking(PartFault::Unbound)
+    }
+}
+
+fn is_served(parts: &BTreeMap<ServicePart, ServicePartState>, port: u16) -> bool {
+    parts.get(&ServicePart::Port(port)).is_none_or(|state| *state == ServicePartState::Served)
 }
 
 #[cfg(test)]

@@ -55,8 +55,6 @@ fn list_with(attributes: &[u8], states: StateFlags, mut each: impl FnMut(&InetRe
 /// advance if it matches, and how many if not. A program accepts by reaching its end exactly, and rejects by jumping
 /// past it.
 fn filter(addresses: &[IpAddr]) -> Vec<u8> {
-    let instruction =
-        |code: u8, yes: usize, no: usize| [[code, yes as u8], (no as u16).to_ne_bytes()].concat();
     // A jump never matches. The kernel reads its first distance only to validate the program.
     let jump = |distance| instruction(INET_DIAG_BC_JMP, 4, distance);
     // Build the program from its end, so that the distance to the end is known.
@@ -72,6 +70,10 @@ fn filter(addresses: &[IpAddr]) -> Vec<u8> {
         program = [instruction(INET_DIAG_BC_S_COND, length, length + 4), condition, accept, program].concat();
     }
     program
+}
+
+fn instruction(code: u8, yes: usize, no: usize) -> Vec<u8> {
+    [[code, yes as u8], (no as u16).to_ne_bytes()].concat()
 }
 
 fn dump(bytes: Vec<u8>, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {

@@ -67,12 +67,12 @@ async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, NetlinkError> {
 
 /// Every TCP socket that listens in this network namespace.
 pub async fn listeners() -> io::Result<Vec<ListeningSocket>> {
-    let list = || {
+    tokio::task::spawn_blocking(|| {
         let mut found = Vec::new();
         sock_diag::list(StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
         Ok(found)
-    };
-    tokio::task::spawn_blocking(list).await?
+    })
+    .await?
 }
 
 fn listener(socket: &InetResponse) -> ListeningSocket {

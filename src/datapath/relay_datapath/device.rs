@@ -149,9 +149,8 @@ pub(super) struct VxlanDevice {
 pub(super) async fn all() -> Result<Vec<VxlanDevice>, RelayError> {
     let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
     let links = request("listing the interfaces", async |handle| links(&handle).await);
-    let leads_to =
-        |index| routes.iter().filter(move |route| route.attributes.contains(&RouteAttribute::Oif(index)));
-    let with_routes = |device: VxlanDevice| VxlanDevice { routes: leads_to(device.index).count(), ..device };
+    let with_routes =
+        |device: VxlanDevice| VxlanDevice { routes: routes_through(&routes, device.index).count(), ..device };
     Ok(links.await?.iter().filter_map(read_device).map(with_routes).collect())
 }
 
@@ -201,11 +200,7 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &RelayPeer) -> Result<V
     let port = own.address.port();
     let source = source(own);
     let member = MacAddress::of(&own.name);
-    let fits = |device: &VxlanDevice| {
-        let has_source = device.source.map_or(source.is_unspecified(), |its| its == source);
-        has_source && device.cluster == cluster.as_str() && sum(&device.mac.0) == sum(&member.0)
-    };
-    if let Some(device) = find(port).await?.filter(fits) {
+    if let Some(device) = find(port).await?.filter(|device| device.fits(cluster, source, member)) {
         return Ok(device);
     }
     remove(port).await?;
@@ -272,12 +267,10 @@ impl VxlanDevice {
     /// earlier vipd process may have added them.
     pub(super) async fn disconnect_all_but(&self, others: &BTreeSet<RelayPeer>) -> Result<(), RelayError> {
         let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
-        let own_routes =
-            routes.iter().filter(|route| route.attributes.contains(&RouteAttribute::Oif(self.index)));
-        let is_used = |ip: &IpAddr| {
-            others.iter().any(|other| gateway(self.port, IpFamily::of(*ip), &other.name) == *ip)
-        };
-        let unused: Vec<IpAddr> = own_routes.filter_map(gateway_of).filter(|ip| !is_used(ip)).collect();
+        let unused: Vec<IpAddr> = routes_through(&routes, self.index)
+            .filter_map(gateway_of)
+            .filter(|ip| !self.is_gateway_to(others, *ip))
+            .collect();
         request("cleaning up the forwarding VXLAN device", async |handle| {
             for gateway in unused {
                 handle.change(Message::DelRoute(route_to(self.index, gateway))).await?;
@@ -296,6 +289,19 @@ impl VxlanDevice {
         })
         .await
     }
+
+    fn is_gateway_to(&self, members: &BTreeSet<RelayPeer>, ip: IpAddr) -> bool {
+        members.iter().any(|member| gateway(self.port, IpFamily::of(ip), &member.name) == ip)
+    }
+
+    fn fits(&self, cluster: &Name, source: IpAddr, member: MacAddress) -> bool {
+        let has_source = self.source.map_or(source.is_unspecified(), |its| its == source);
+        has_source && self.cluster == cluster.as_str() && sum(&self.mac.0) == sum(&member.0)
+    }
+}
+
+fn routes_through(routes: &[RouteMessage], index: u32) -> impl Iterator<Item = &RouteMessage> {
+    routes.iter().filter(move |route| route.attributes.contains(&RouteAttribute::Oif(index)))
 }
 
 /// Returns true if `entry` has the MAC address of a member that is not in `others`. The kernel's own entries have
@@ -387,19 +393,20 @@ pub(super) fn source(own: &RelayPeer) -> IpAddr {
 /// Returns the largest TCP segment sizes that fit through the tunnel. They are based on the smallest known path MTU to
 /// any member in `others`.
 pub(super) fn segments(own: &RelayPeer, others: &BTreeSet<RelayPeer>) -> MaxSegmentSizes {
-    let mtu = |other: &RelayPeer| {
-        let socket = UdpSocket::bind((source(own), 0)).ok()?;
-        socket.connect(other.address).ok()?;
-        let mtu = if other.address.is_ipv4() {
-            rustix::net::sockopt::ip_mtu(&socket)
-        } else {
-            rustix::net::sockopt::ipv6_mtu(&socket)
-        };
-        mtu.ok()
-    };
-    let mtu = others.iter().filter_map(mtu).min().unwrap_or(1500).max(SMALLEST_MTU);
+    let mtu = others.iter().filter_map(|other| path_mtu(own, other)).min().unwrap_or(1500).max(SMALLEST_MTU);
     let inner = mtu - TUNNEL - if own.address.is_ipv4() { IPV4 } else { IPV6 };
     MaxSegmentSizes { v4: inner - IPV4 - TCP, v6: inner - IPV6 - TCP }
+}
+
+fn path_mtu(own: &RelayPeer, other: &RelayPeer) -> Option<u32> {
+    let socket = UdpSocket::bind((source(own), 0)).ok()?;
+    socket.connect(other.address).ok()?;
+    let mtu = if other.address.is_ipv4() {
+        rustix::net::sockopt::ip_mtu(&socket)
+    } else {
+        rustix::net::sockopt::ipv6_mtu(&socket)
+    };
+    mtu.ok()
 }
 
 #[cfg(test)]

@@ -63,12 +63,9 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
             if delete(&handle, link.index, EGRESS, port).await.is_err() && !guarded.contains(&link.name) {
                 return Ok(());
             }
-            let filters = |place| {
-                let mut wanted = TcMessage::with_index(link.index.cast_signed());
-                wanted.header.parent = place;
-                handle.dump(Message::GetFilter(wanted))
-            };
-            if filters(INGRESS).await?.is_empty() && filters(EGRESS).await?.is_empty() {
+            if !has_filters(&handle, link.index, INGRESS).await?
+                && !has_filters(&handle, link.index, EGRESS).await?
+            {
                 // Ignore errors, because the qdisc may not exist.
                 let _ = handle.change(Message::DelQdisc(clsact(link.index))).await;
             }
@@ -77,6 +74,12 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
         .await?;
     }
     Ok(())
+}
+
+async fn has_filters(handle: &NetlinkHandle, index: u32, place: TcHandle) -> Result<bool, rtnetlink::Error> {
+    let mut wanted = TcMessage::with_index(index.cast_signed());
+    wanted.header.parent = place;
+    Ok(!handle.dump(Message::GetFilter(wanted)).await?.is_empty())
 }
 
 /// The u32 keys that match an unapproved reset from `vip`. The first key rules out almost every packet.
@@ -139,27 +142,32 @@ async fn delete(
 
 fn clsact(index: u32) -> TcMessage {
     let mut message = TcMessage::with_index(index.cast_signed());
-    (message.header.parent, message.header.handle) = (TcHandle::CLSACT, TcHandle::new(0xffff, 0));
+    message.header.parent = TcHandle::CLSACT;
+    message.header.handle = TcHandle::new(0xffff, 0);
     message.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
     message
 }
 
 fn filter_message(index: u32, place: TcHandle, priority: u16) -> TcMessage {
     let mut message = TcMessage::with_index(index.cast_signed());
-    (message.header.parent, message.header.info) = (place, TcHandle::new(priority, EVERY_PROTOCOL).into());
+    message.header.parent = place;
+    message.header.info = TcHandle::new(priority, EVERY_PROTOCOL).into();
     message
 }
 
 fn key(offset: i32, mask: u32, value: u32) -> TcU32Key {
     let mut key = TcU32Key::default();
-    (key.off, key.mask, key.val) = (offset, mask, value);
+    key.off = offset;
+    key.mask = mask;
+    key.val = value;
     key
 }
 
 /// `u32 match KEYS action mirred DIRECTION redirect dev TARGET`
 fn filter(keys: Vec<TcU32Key>, direction: TcMirrorActionType, target: u32) -> Vec<TcAttribute> {
     let mut selector = TcU32Selector::default();
-    (selector.flags, selector.keys) = (TcU32SelectorFlags::Terminal, keys);
+    selector.flags = TcU32SelectorFlags::Terminal;
+    selector.keys = keys;
     let mut generic = TcActionGeneric::default();
     generic.action = TcActionType::Stolen;
     let mirror = TcMirror::new(generic, direction, target);

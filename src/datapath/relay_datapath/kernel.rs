@@ -114,13 +114,12 @@ impl RelayDatapath for KernelRelay {
         messenger.probe();
         tokio::time::sleep(ANSWER_WAIT).await;
         let table = rules::table(self.host.address.port());
-        let read = move |netlink: &NetfilterSocket| {
+        let (probes, passes_packets) = netfilter::ask(move |netlink| {
             let table = RelayNftTables { netlink, name: &table };
             Ok((table.probes(&messenger)?, table.is_on(SEARCHING)? || table.is_on(FOLLOWING)?))
-        };
-        let (probes, passes_packets) = netfilter::ask(read)
-            .await
-            .map_err(|source| RelayError::Io { what: "probing the other members", source })?;
+        })
+        .await
+        .map_err(|source| RelayError::Io { what: "probing the other members", source })?;
         self.installer.guard_resets(passes_packets).await;
         Ok(probes)
     }
@@ -170,12 +169,15 @@ impl RelayNftTables<'_> {
             // only one IP version.
             let mut elements = self.netlink.elements(family, self.name, HEARD)?;
             elements.sort_by_key(|(_, left)| *left);
-            let read = |(key, left): &(Vec<u8>, Duration)| {
-                let (sender, port) = read_key(key)?;
-                let (name, state) = messenger.read_answer(sender, port)?;
-                Some((name, (ANSWER_LIFETIME.saturating_sub(*left), state)))
-            };
-            for (name, (age, state)) in elements.iter().filter_map(read).collect::<BTreeMap<_, _>>() {
+            let mut latest = BTreeMap::new();
+            for (key, left) in elements {
+                if let Some((sender, port)) = read_key(&key)
+                    && let Some((name, state)) = messenger.read_answer(sender, port)
+                {
+                    latest.insert(name, (ANSWER_LIFETIME.saturating_sub(left), state));
+                }
+            }
+            for (name, (age, state)) in latest {
                 let answer = answers.entry(name.clone()).or_default();
                 let (other_age, other_state) = answer.unwrap_or((age, state));
                 *answer = Some((age.min(other_age), state.merge(other_state)));

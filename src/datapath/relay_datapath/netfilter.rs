@@ -122,10 +122,8 @@ pub(super) async fn parts(table: String) -> io::Result<Vec<NftChainOrSet>> {
         for (family, keyword) in TABLE_FAMILIES {
             for (kind, request, table_attribute, name_attribute) in KINDS {
                 netlink.dump(request, family, &[], |part| {
-                    let text =
-                        |attribute| str::from_utf8(value(part, &[attribute])?.strip_suffix(&[0])?).ok();
-                    if text(table_attribute) == Some(table.as_str())
-                        && let Some(name) = text(name_attribute)
+                    if text_value(part, table_attribute) == Some(table.as_str())
+                        && let Some(name) = text_value(part, name_attribute)
                     {
                         parts.push(NftChainOrSet {
                             place: format!("{kind} {keyword} {table}"),
@@ -167,14 +165,14 @@ pub(super) async fn has_nat_chain() -> io::Result<bool> {
 pub(super) async fn ask<T: Send + 'static>(
     read: impl FnOnce(&NetfilterSocket) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let open_and_read = move || {
+    tokio::task::spawn_blocking(move || {
         fault!("relay.netfilter");
         let socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
         socket.set_nonblocking(true)?;
         read(&NetfilterSocket(socket))
-    };
-    tokio::task::spawn_blocking(open_and_read).await?
+    })
+    .await?
 }
 
 pub(super) struct NetfilterSocket(Socket);
@@ -189,15 +187,10 @@ impl NetfilterSocket {
     ) -> io::Result<Vec<(Vec<u8>, Duration)>> {
         let set =
             [text_attribute(NFTA_SET_ELEM_LIST_TABLE, table)?, text_attribute(NFTA_SET_ELEM_LIST_SET, set)?];
-        let read = |element: &[u8]| {
-            let key = value(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
-            let ms = value(element, &[NFTA_SET_ELEM_EXPIRATION])?.try_into().ok()?;
-            Some((key.to_vec(), Duration::from_millis(u64::from_be_bytes(ms))))
-        };
         let mut elements = Vec::new();
         self.dump(NFT_MSG_GETSETELEM, number(family), &set.concat(), |part| {
             let list = value(part, &[NFTA_SET_ELEM_LIST_ELEMENTS]).unwrap_or_default();
-            elements.extend(values(list, NFTA_LIST_ELEM).filter_map(read));
+            elements.extend(values(list, NFTA_LIST_ELEM).filter_map(read_element));
         })?;
         Ok(elements)
     }
@@ -237,6 +230,12 @@ impl NetfilterSocket {
     }
 }
 
+fn read_element(element: &[u8]) -> Option<(Vec<u8>, Duration)> {
+    let key = value(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
+    let ms = value(element, &[NFTA_SET_ELEM_EXPIRATION])?.try_into().ok()?;
+    Some((key.to_vec(), Duration::from_millis(u64::from_be_bytes(ms))))
+}
+
 /// Both NLMSG_DONE and NLMSG_ERROR begin with a negative error number. A table or a set that does not exist is empty.
 fn end_of_dump(payload: &[u8]) -> io::Result<()> {
     let code = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
@@ -247,6 +246,10 @@ fn end_of_dump(payload: &[u8]) -> io::Result<()> {
 /// Follows `path` through nested netlink attributes, and returns the innermost value.
 pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |attributes, kind| values(attributes, *kind).next())
+}
+
+fn text_value(attributes: &[u8], kind: u16) -> Option<&str> {
+    str::from_utf8(value(attributes, &[kind])?.strip_suffix(&[0])?).ok()
 }
 
 /// Iterates over the values of all netlink attributes of type `kind`.

@@ -106,9 +106,10 @@ impl RelayRuleset {
     pub(super) fn reassembly_script(&self) -> String {
         let name = table(self.own.address.port());
         let rule = chain("reassembly", "meta l4proto tcp tproxy to :1\n");
-        let of_family =
-            |family| format!("table {} {name} {{\n{rule}}}\n", NftTableGenerator::new(self, family).ip);
-        self.families().into_iter().map(of_family).collect()
+        self.families()
+            .into_iter()
+            .map(|family| format!("table {} {name} {{\n{rule}}}\n", NftTableGenerator::new(self, family).ip))
+            .collect()
     }
 }
 
@@ -294,13 +295,13 @@ impl<'a> NftTableGenerator<'a> {
     /// Returns the chains that send a packet into the tunnel. There is one `to-NAME` chain for each member. The
     /// `to_sender` chain selects the member by the packet's source MAC address.
     fn exits(&self) -> String {
-        let exit = |name: &str, other: &RelayPeer| {
+        let exits = self.each_member(|name, other| {
             chain(&format!("to-{name}"), &format!("dup to {}\ndrop\n", self.gateway(other)))
-        };
+        });
         let back = self.each_member(|name, other| {
             format!("ether saddr {} goto to-{name}\n", MacAddress::of(&other.name))
         });
-        self.each_member(exit) + &chain("to_sender", &(back + "drop\n"))
+        exits + &chain("to_sender", &(back + "drop\n"))
     }
 
     /// Returns the final statements of a rule, which send the packet to the member `name`.
@@ -334,7 +335,8 @@ fn hook(name: &str, hook: &str, priority: i32, rules: &str) -> String {
 
 /// Formats `values` as an anonymous nftables set. A single value is written without braces, which saves a set lookup.
 fn any_of<T: Ord + Display>(values: impl IntoIterator<Item = T>) -> String {
-    let values: Vec<String> = BTreeSet::from_iter(values).iter().map(ToString::to_string).collect();
+    let sorted: BTreeSet<T> = values.into_iter().collect();
+    let values: Vec<String> = sorted.iter().map(ToString::to_string).collect();
     match &values[..] {
         [one] => one.clone(),
         all => format!("{{ {} }}", all.join(", ")),

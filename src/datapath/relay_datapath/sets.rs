@@ -93,7 +93,7 @@ pub(super) fn declarations(family: IpFamily, others: &BTreeSet<RelayPeer>) -> St
         switch("patient", HANDSHAKE_GRACE),
         switch(STALLED, STALL_LIFETIME),
     ];
-    // Each of the other members gets one switch for each role that `Directions` can give it.
+    // Each of the other members gets one switch for each role that `RelayDirections` can give it.
     for RelayPeer { name, .. } in others {
         sets.push(switch(&format!("new-{name}"), NEW_TARGET_LIFETIME));
         sets.extend(

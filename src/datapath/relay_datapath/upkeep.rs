@@ -52,11 +52,16 @@ impl InstalledRelay {
     async fn apply_guard(&self) {
         let Self { rules, device: Some(device), .. } = self else { return };
         let vips = if self.is_guarded { &rules.vips[..] } else { &[] };
-        for interface in BTreeSet::from_iter(rules.entry.iter().chain(rules.outside.first())) {
+        let interfaces: BTreeSet<_> = rules.entry.iter().chain(rules.outside.first()).collect();
+        for interface in interfaces {
             if let Err(error) = filters::guard_resets(interface, device, vips).await {
                 debug!(%error, "a flush of the nftables ruleset may reset forwarded connections");
             }
         }
+    }
+
+    fn is_intact(&self, rules: &RelayRuleset, device: &VxlanDevice, listing: &[u8]) -> bool {
+        self.rules == *rules && self.device.as_ref() == Some(device) && self.listing == listing
     }
 }
 
@@ -122,12 +127,7 @@ impl RelayInstaller {
             is_tracking: conntrack::is_tracking(),
         };
         let listing = self.listing().await?;
-        let is_intact = |installed: &InstalledRelay| {
-            installed.rules == rules
-                && installed.device.as_ref() == Some(&device)
-                && installed.listing == listing
-        };
-        if !state.installed.as_ref().is_some_and(is_intact) {
+        if !state.installed.as_ref().is_some_and(|installed| installed.is_intact(&rules, &device, &listing)) {
             let is_repair = state.installed.take().is_some_and(|installed| installed.rules == rules);
             state.installed = Some(self.install(&device, rules).await?);
             if is_repair {
@@ -190,12 +190,12 @@ impl RelayInstaller {
     /// Returns the VIPs that the relay can forward. A host with IPv6 disabled cannot have IPv6 gateways, but can still
     /// forward its IPv4 VIPs.
     fn usable_vips(&self, interface: Option<&String>) -> Vec<Vip> {
-        let is_off = |interface| {
-            let switch = std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"));
-            !switch.is_ok_and(|switch| switch.trim() == "0")
-        };
         let ipv4: Vec<Vip> = self.host.vips.iter().copied().filter(|vip| vip.ip().is_ipv4()).collect();
-        if !ipv4.is_empty() && interface.is_some_and(is_off) { ipv4 } else { self.host.vips.clone() }
+        if !ipv4.is_empty() && interface.is_some_and(|name| is_ipv6_disabled(name)) {
+            ipv4
+        } else {
+            self.host.vips.clone()
+        }
     }
 
     async fn listing(&self) -> Result<Vec<u8>, RelayError> {
@@ -262,8 +262,13 @@ async fn outside() -> Result<Vec<String>, RelayError> {
     Ok(found)
 }
 
+fn is_ipv6_disabled(interface: &str) -> bool {
+    let switch = std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"));
+    !switch.is_ok_and(|switch| switch.trim() == "0")
+}
+
 /// Reconciles after each change of the host's rules or interfaces, until the relay is dropped or closed.
-async fn watch(upkeep: Weak<RelayInstaller>) {
+async fn watch(installer: Weak<RelayInstaller>) {
     let mut monitors = None;
     loop {
         // Subscribe before reconciling, so that no change is missed in between.
@@ -271,12 +276,12 @@ async fn watch(upkeep: Weak<RelayInstaller>) {
             monitors = NftChangeMonitor::subscribe().ok().zip(LinkChangeMonitor::subscribe().ok());
         }
         let began = Instant::now();
-        let Some(upkeep) = upkeep.upgrade() else { return };
+        let Some(installer) = installer.upgrade() else { return };
         // Always request fresh directions, even if `reconcile` finds nothing to repair. After somebody restores a saved
         // ruleset, the rules are correct but the directions stored with them are stale.
-        upkeep.reloaded.notify_one();
-        let outcome = upkeep.reconcile(&mut *upkeep.state.lock().await).await;
-        drop(upkeep);
+        installer.reloaded.notify_one();
+        let outcome = installer.reconcile(&mut *installer.state.lock().await).await;
+        drop(installer);
         if let Some((_, links)) = &mut monitors {
             links.on_listed(began);
         }

@@ -110,7 +110,8 @@ impl SocketResponseParser for ServerTotalsParser {
             {
                 self.totals.push((name, self.count));
             }
-            (self.table, self.count) = (StatsCsvParser::new(ServerStats::COLUMNS), 0);
+            self.table = StatsCsvParser::new(ServerStats::COLUMNS);
+            self.count = 0;
         }
     }
 

@@ -1,9 +1,9 @@
 //! External checks: commands that a checker (`vipctl check`) runs outside vipd (docs/internals/decisions/0057).
 //!
 //! ```text
-//!   checker --socket--> listener --Checker--> Monitor (one for each check) --Health--+
-//!                                                                                    +--worst--> driver
-//!   vipd's own checks -------------------------------------------------------Health--+
+//!   checker --socket--> listener --AuthorizedChecker--> ExternalCheckMonitor (one for each check) --Health--+
+//!                                                                                                           +--worst--> driver
+//!   vipd's own checks ------------------------------------------------------------------------------Health--+
 //! ```
 //!
 //! An external check is an extra requirement for being healthy, and never proves that HAProxy works. If the runtime

@@ -1,11 +1,11 @@
 //! The messages between vipd and a checker (`vipctl check`), one line of JSON each.
 //!
 //! ```text
-//!   checker                    vipd
-//!      |------- Hello -------->|
-//!      |<------ Run -----------|    or Refuse, and vipd closes the connection
-//!      |------- Outcome ------>|
-//!      |<------ Run -----------|    one interval after the previous one
+//!   checker                          vipd
+//!      |------- CheckerHello ------->|
+//!      |<------ Run -----------------|    or Refuse, and vipd closes the connection
+//!      |--- ExternalCheckOutcome --->|
+//!      |<------ Run -----------------|    one interval after the previous one
 //! ```
 //!
 //! The checker and vipd may be of different versions. Both ignore fields that they do not know.
@@ -64,11 +64,11 @@ pub enum ExternalCheckOutcome {
 /// Truncates `text` and makes it safe to print on one line. Control characters and invisible formatting characters,
 /// such as bidirectional overrides, are replaced with spaces.
 pub fn printable(text: &str) -> String {
-    let is_hidden = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
-    };
     text.chars().take(REASON_MAX_CHARS).map(|c| if is_hidden(c) { ' ' } else { c }).collect()
+}
+
+fn is_hidden(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
 }
 
 /// One end of the connection between vipd and a checker.

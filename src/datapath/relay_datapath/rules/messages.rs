@@ -58,8 +58,9 @@ impl NftTableGenerator<'_> {
             rules += &format!("udp sport & {bits} != 0 {}\n", turn_on(&switch));
             rules += &format!("udp sport & {bits} == 0 {}\n", turn_off(&switch));
         }
-        let (new, any_new, switch) =
-            (message::NEW, message::NEW | message::NEW_ELSEWHERE, format!("new-{name}"));
+        let new = message::NEW;
+        let any_new = message::NEW | message::NEW_ELSEWHERE;
+        let switch = format!("new-{name}");
         let others_off = self.each_member(|other, _| {
             if other == name { String::new() } else { format!(" {}", turn_off(&format!("new-{other}"))) }
         });
@@ -87,13 +88,8 @@ impl NftTableGenerator<'_> {
     }
 
     /// Returns the rules that encode this host's state in the source port of an answer. There is one rule for each
-    /// combination of findings, and the last matching rule wins.
+    /// combination of flags, and the last matching rule wins.
     fn findings(&self) -> String {
-        let condition = |finding: &RelayProbeFlag| match finding {
-            RelayProbeFlag::Address => "fib daddr type local ".to_owned(),
-            RelayProbeFlag::Traffic => format!("meta protocol @{ENTERED} "),
-            RelayProbeFlag::Stall => format!("meta protocol @{STALLED} "),
-        };
         // Rewrite the destination to a VIP from this member's own configuration. While a VIP is being added or removed,
         // the probe may be addressed to a VIP that is not configured here.
         let own_vip =
@@ -101,9 +97,9 @@ impl NftTableGenerator<'_> {
         let mut rules = own_vip.map_or_default(|vip| format!("{} daddr set {vip}\n", self.ip));
         for bits in 0..1 << RelayProbeFlag::ALL.len() {
             let conditions: String = RelayProbeFlag::ALL
-                .iter()
-                .filter(|finding| bits & **finding as u16 != 0)
-                .map(condition)
+                .into_iter()
+                .filter(|flag| bits & *flag as u16 != 0)
+                .map(flag_condition)
                 .collect();
             rules += &format!("{conditions}tcp sport set {}\n", message::FIRST_ANSWER + bits);
         }
@@ -113,5 +109,13 @@ impl NftTableGenerator<'_> {
     /// Returns an expression that matches if the packet's `field` equals this host's secret.
     fn has_secret(&self, field: &str) -> String {
         format!("{field} 0x{} ", self.rules.secret.to_hex())
+    }
+}
+
+fn flag_condition(flag: RelayProbeFlag) -> String {
+    match flag {
+        RelayProbeFlag::Address => "fib daddr type local ".to_owned(),
+        RelayProbeFlag::Traffic => format!("meta protocol @{ENTERED} "),
+        RelayProbeFlag::Stall => format!("meta protocol @{STALLED} "),
     }
 }

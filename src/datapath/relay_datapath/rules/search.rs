@@ -7,7 +7,7 @@
 //!
 //! 1. The member that takes new connections is asked first, followed by the likely holders. Each keeps the packet if it
 //!    has the connection.
-//! 2. Each holder is asked, and keeps the packet if it has the connection or a [trace](Table::keep_trace) of it.
+//! 2. Each holder is asked, and keeps the packet if it has the connection or a [trace](NftTableGenerator::keep_trace) of it.
 //! 3. If nobody keeps the packet, it goes to the member that takes new connections. That member's kernel either
 //!    completes the handshake or resets the connection.
 //!
@@ -149,7 +149,7 @@ impl NftTableGenerator<'_> {
     ///
     /// `socket wildcard 0` also matches a listener that is bound to the VIP, so another member's packet may be accepted
     /// by mistake. The mistake corrects itself: the rules suppress the kernel's reset and add the connection to
-    /// `elsewhere`. A FIN or RST is accepted even if the host has only a [trace](Table::keep_trace) of its connection.
+    /// `elsewhere`. A FIN or RST is accepted even if the host has only a [trace](NftTableGenerator::keep_trace) of its connection.
     /// Otherwise closing any connection would trigger a search.
     fn keep_own(&self) -> String {
         let flow = &self.flow;

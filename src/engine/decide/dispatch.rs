@@ -111,7 +111,8 @@ impl Engine {
         );
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
-        (self.ledger, self.applied) = (ledger, index);
+        self.ledger = ledger;
+        self.applied = index;
         if self.routing() != routing && self.ledger.assignment.version > known_until {
             out.push(Effect::Notify(LogNotice::RoutingChanged(self.routing())));
         }
@@ -150,8 +151,8 @@ impl Engine {
             RequestedAction::Transfer { to, mode: TransferMode::DryRun, .. } => {
                 self.dry_run_transfer(now, request, to.as_ref(), out)
             }
-            RequestedAction::Transfer { to, reason, mode: TransferMode::Execute, initiator: by } => {
-                self.on_transfer_requested(now, request, to.as_ref(), reason, *by, out)
+            RequestedAction::Transfer { to, reason, mode: TransferMode::Execute, initiator } => {
+                self.on_transfer_requested(now, request, to.as_ref(), reason, *initiator, out)
             }
             RequestedAction::Order(directive) => self
                 .check_order(now.time, request, directive)

@@ -99,14 +99,15 @@ impl Engine {
 
     /// The members that are known not to serve in full, and why.
     pub(super) fn failing_members(&self) -> BTreeMap<Name, StrikeCause> {
-        let failure = |member: &MemberState<'_>| {
-            let other = self.standings.has_failed(member.name()).then_some(StrikeCause::Other);
-            Some((
-                member.name().clone(),
-                member.has_closed_port().then_some(StrikeCause::ClosedPort).or(other)?,
-            ))
-        };
-        self.members().iter().filter_map(failure).collect()
+        self.members()
+            .iter()
+            .filter_map(|member| Some((member.name().clone(), self.current_strike_cause(member)?)))
+            .collect()
+    }
+
+    fn current_strike_cause(&self, member: &MemberState<'_>) -> Option<StrikeCause> {
+        let other = self.standings.has_failed(member.name()).then_some(StrikeCause::Other);
+        member.has_closed_port().then_some(StrikeCause::ClosedPort).or(other)
     }
 
     /// Returns true if this member could not serve any client, even if every route led here.
@@ -142,22 +143,25 @@ impl Engine {
         {
             return Vec::new();
         }
-        let state = |route: RouteKey| RouteState {
-            assignee: self.assignee_of(&route),
-            target: self.target_of(&route, facts, owning),
-            may_be_right: owning.swaps().record(&route).progress() == Some(SwapProgress::Contradicted),
-            needs_read: owning.swaps().record(&route).is_weakly_contradicted()
-                && self.read_error_of(&route).is_some()
-                && self.reported_target(&route, owning).is_none(),
-            follows_owner: !self.ledger.assignment.assignees.contains_key(&route.resource()),
-            is_new: self.routes.is_new(&route),
-            is_throttled: owning.swaps().record(&route).is_throttled(),
-            is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),
-            swap_error: self.route_error(&route),
-            read_error: self.read_error_of(&route),
-            route,
-        };
-        self.managed_routes().into_iter().filter(|route| self.can_be_swapped(route)).map(state).collect()
+        self.managed_routes()
+            .into_iter()
+            .filter(|route| self.can_be_swapped(route))
+            .map(|route| RouteState {
+                assignee: self.assignee_of(&route),
+                target: self.target_of(&route, facts, owning),
+                may_be_right: owning.swaps().record(&route).progress() == Some(SwapProgress::Contradicted),
+                needs_read: owning.swaps().record(&route).is_weakly_contradicted()
+                    && self.read_error_of(&route).is_some()
+                    && self.reported_target(&route, owning).is_none(),
+                follows_owner: !self.ledger.assignment.assignees.contains_key(&route.resource()),
+                is_new: self.routes.is_new(&route),
+                is_throttled: owning.swaps().record(&route).is_throttled(),
+                is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),
+                swap_error: self.route_error(&route),
+                read_error: self.read_error_of(&route),
+                route,
+            })
+            .collect()
     }
 
     fn can_be_swapped(&self, route: &RouteKey) -> bool {
@@ -199,11 +203,15 @@ impl Engine {
     }
 
     fn is_any_reported_wrong(&self, owning: &OwningStage) -> bool {
-        let is_wrong = |route: &RouteKey| {
-            self.reported_target(route, owning)
-                .is_some_and(|to| to != RouteTarget::Member(self.assignee_of(route)))
-        };
-        self.peers.values().flat_map(|peer| peer.wrong_routes.keys()).any(is_wrong)
+        self.peers
+            .values()
+            .flat_map(|peer| peer.wrong_routes.keys())
+            .any(|route| self.is_reported_wrong(route, owning))
+    }
+
+    fn is_reported_wrong(&self, route: &RouteKey, owning: &OwningStage) -> bool {
+        self.reported_target(route, owning)
+            .is_some_and(|to| to != RouteTarget::Member(self.assignee_of(route)))
     }
 
     /// Returns where another member has seen `route` lead, if we cannot read the route ourselves. That member's read
@@ -211,17 +219,18 @@ impl Engine {
     fn reported_target(&self, route: &RouteKey, owning: &OwningStage) -> Option<RouteTarget<'_>> {
         self.read_error_of(route)?;
         let last_change = owning.swaps().record(route).last_change().unwrap_or(owning.since());
-        let is_current = |at: Time| {
-            let own_read = self.routes.observed_since(at).filter(|read| read.error_of(route).is_none());
-            at >= last_change + READ_LAG && own_read.is_none()
-        };
-        let peers = self
-            .peers
-            .values()
-            .filter(|peer| peer.is_reachable && peer.ec2_reached_at.is_some_and(is_current));
+        let peers = self.peers.values().filter(|peer| {
+            peer.is_reachable
+                && peer.ec2_reached_at.is_some_and(|at| self.is_peer_read_current(route, at, last_change))
+        });
         let newest = peers.max_by_key(|peer| peer.ec2_reached_at)?;
         let member = newest.wrong_routes.get(route)?.as_ref().and_then(|eni| self.member_behind(eni));
         Some(member.map_or(RouteTarget::NoMember, RouteTarget::Member))
+    }
+
+    fn is_peer_read_current(&self, route: &RouteKey, at: Time, last_change: Time) -> bool {
+        let own_read = self.routes.observed_since(at).filter(|read| read.error_of(route).is_none());
+        at >= last_change + READ_LAG && own_read.is_none()
     }
 
     /// Returns the member that has this interface, or had it at its last report.
@@ -298,15 +307,16 @@ impl Engine {
     /// The other members that report to this one, are healthy, and may own the VIP.
     pub(super) fn healthy_peers(&self) -> BTreeSet<Name> {
         let may_own = |name: &&Name| **name != self.settings.me && !self.ledger.drained.contains(*name);
-        let reports_health = |name: &&Name| {
-            self.peers.get(*name).is_some_and(|report| is_healthy(report, self.reported_access(report)))
-        };
         self.raft
             .members()
             .map(|(_, member)| &member.name)
             .filter(may_own)
-            .filter(reports_health)
+            .filter(|name| self.does_peer_report_health(name))
             .cloned()
             .collect()
+    }
+
+    fn does_peer_report_health(&self, name: &Name) -> bool {
+        self.peers.get(name).is_some_and(|report| is_healthy(report, self.reported_access(report)))
     }
 }

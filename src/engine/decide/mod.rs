@@ -415,7 +415,7 @@ impl Engine {
         let in_ec2 = self.eni_problem.as_ref().map(|problem| problem.reason.clone());
         let here = in_ec2.or_else(|| self.missing_interface_error.clone());
         // A problem with the Elastic IPs makes the member ineligible only if the cluster has no overlay VIPs. Otherwise
-        // the problem just lowers the member's rank (see `shortfall`).
+        // the problem just lowers the member's rank (see `service_problem`).
         let serves_nothing = || if self.settings.vips.is_empty() { self.private_ip_problem() } else { None };
         here.or_else(|| self.ec2_access.no_interface().map(str::to_owned))
             .or_else(serves_nothing)

@@ -11,7 +11,7 @@ pub struct RaftView {
     pub leader: Option<Incarnation>,
     /// The voter sets. There is normally one, but there are two during a joint-consensus membership change.
     pub voter_sets: Vec<BTreeSet<Incarnation>>,
-    /// True if this member is the leader and has not yet committed the voter sets in `configs`. The next leader could
+    /// True if this member is the leader and has not yet committed the voter sets in `voter_sets`. The next leader could
     /// still undo the change.
     pub has_uncommitted_voters: bool,
     /// All members, learners too.

@@ -1,5 +1,5 @@
 //! How a member describes itself. [`Engine::report`] is the only such description: the other members get it, and `status` and
-//! the gauges explain it. The choice judges the local member by its core, `own_state`.
+//! the gauges explain it. The choice judges the local member by its core, `own_peer_report`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -71,7 +71,7 @@ pub struct PeerReport {
     pub ec2_reached_at: Option<Time>,
     /// Why the peer cannot reach EC2; `None` if it can.
     pub ec2_problem: Option<String>,
-    /// The routes that needed a correction when the peer read them, at the time `reached`. Each comes with the
+    /// The routes that needed a correction when the peer read them, at the time `ec2_reached_at`. Each comes with the
     /// interface to which it led.
     pub wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
     /// The resources that the peer lacks permission to change, each with the reason.
@@ -159,11 +159,11 @@ pub struct RequestFailureReport {
 pub struct AwsReport {
     /// Explains [`PeerReport::ineligible`], if the network interface is the reason.
     pub interface_problem: Option<ErrorExplanation>,
-    /// Explains [`PeerReport::cut_off`].
+    /// Explains [`PeerReport::ec2_problem`].
     pub ec2_problem: Option<ErrorExplanation>,
     /// The latest error, if EC2 answers only with errors.
     pub failure: Option<ErrorExplanation>,
-    /// Explains [`PeerReport::denied`], and says when EC2 last denied each resource.
+    /// Explains [`PeerReport::denied_resources`], and says when EC2 last denied each resource.
     pub denials: BTreeMap<RouteResource, (ErrorExplanation, Time)>,
     /// `vip.elastic_ips`, in the order of the file.
     pub elastic_ips: Vec<AllocationId>,
@@ -241,7 +241,7 @@ impl Engine {
         let denials = self.permissions.denials();
         PeerReport {
             is_reachable: true,
-            // `fitness` covers more than HAProxy's health. For example, a member that cannot add the VIP to its interface
+            // `effective_health` covers more than HAProxy's health. For example, a member that cannot add the VIP to its interface
             // is as useless as a member whose HAProxy is dead.
             health: self.effective_health(),
             applied: self.applied,

@@ -67,17 +67,19 @@ impl Engine {
     /// member answers in time. A member that is late has to be watched closely, because it may be lost.
     fn is_routine(&self, event: &Event) -> bool {
         let Event::Acknowledged { from, .. } = event else { return false };
-        let is_punctual = |id: &Incarnation| {
-            let sent = self.lease.last_acknowledged(*id);
-            *id == self.settings.my_incarnation
-                || sent.is_some_and(|sent| self.now.since(sent) < self.settings.election_max / 2)
-        };
-        let is_resting = self.is_at_rest() && self.raft.nodes.keys().all(is_punctual);
+        let is_resting =
+            self.is_at_rest() && self.raft.nodes.keys().all(|id| self.acknowledges_punctually(*id));
         matches!(self.stage, OwnershipStage::Owning(_))
             && self.now.since(self.passes_ran_at) < if is_resting { REST_TICK } else { BUSY_TICK }
             && !self.is_busy()
             && self.published_permit.is_some()
-            && is_punctual(from)
+            && self.acknowledges_punctually(*from)
+    }
+
+    fn acknowledges_punctually(&self, id: Incarnation) -> bool {
+        let sent = self.lease.last_acknowledged(id);
+        id == self.settings.my_incarnation
+            || sent.is_some_and(|sent| self.now.since(sent) < self.settings.election_max / 2)
     }
 
     /// Returns true while a new owner waits for the kernel to add several VIPs. The passes are slow with many routes, and the
@@ -177,7 +179,7 @@ impl Engine {
         }
     }
 
-    /// Updates `reachability`, `standings` and `contacts`. Some of the work is skipped for heartbeat responses, which
+    /// Updates `port_reachability`, `standings` and `contacts`. Some of the work is skipped for heartbeat responses, which
     /// are the most frequent events. They carry no news, so they matter here only while a timer is running.
     fn judge_members(&mut self, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
         if is_report || self.port_reachability.is_suspecting() {

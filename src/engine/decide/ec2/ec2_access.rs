@@ -44,7 +44,8 @@ struct Ec2ErrorStreak {
 impl Ec2Access {
     pub(crate) fn on_read_succeeded(&mut self, now: Time) {
         self.last_reached_at = Some(now);
-        (self.connectivity_loss, self.error_streak) = (None, None);
+        self.connectivity_loss = None;
+        self.error_streak = None;
     }
 
     pub(crate) fn on_read_failed(&mut self, asked: Time, error: &CloudError) {

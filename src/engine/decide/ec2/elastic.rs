@@ -87,32 +87,39 @@ impl Engine {
         }
         let observed =
             self.routes.observed_from(owning.since()).filter(|read| read.error_of(route).is_none())?;
-        let has_address =
-            |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
-        let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
+        let found = self
+            .standings
+            .iter()
+            .map(|(name, _)| name)
+            .find(|name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to)))?;
+        let resource = route.resource();
+        if found == assignment.assignees.get(&resource)? {
+            return None;
+        }
+        if self.may_keep_elastic_ip(found) {
+            return Some(found);
+        }
         // A new owner may have cancelled a move that had already happened. The member then keeps the address as any assignee
         // would, also while its vipd is away.
-        let resource = route.resource();
-        let keeps_inherited = || {
-            owning.inherited().may_have_reached(self.now, &resource, found)
-                && self
-                    .standings
-                    .get(found)
-                    .is_some_and(|record| self.facts().keeps_elastic_ips(found, record))
-        };
-        let may_keep =
-            || self.may_keep_elastic_ip(found) || (keeps_inherited() && !mutant::on(Mutant::KeepInherited));
-        (found != assignment.assignees.get(&resource)? && may_keep()).then_some(found)
+        let keeps_inherited = owning.inherited().may_have_reached(self.now, &resource, found)
+            && self.may_leave_elastic_ips_on(found);
+        (keeps_inherited && !mutant::on(Mutant::KeepInherited)).then_some(found)
+    }
+
+    pub(crate) fn may_leave_elastic_ips_on(&self, name: &Name) -> bool {
+        self.standings.get(name).is_some_and(|record| self.facts().keeps_elastic_ips(name, record))
     }
 
     /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
     pub(crate) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
         let stays = |member: &MemberState<'_>| !member.notice_urgency().is_leaving();
-        let is_steady = |record: &StandingRecord| {
-            record.standing == MemberStanding::SERVING
-                && !record.has_stalled(self.now, self.settings.reloadable.min_hold)
-        };
-        self.standings.get(name).is_some_and(is_steady) && self.facts().members.get(name).is_some_and(stays)
+        self.standings.get(name).is_some_and(|record| self.serves_steadily(record))
+            && self.facts().members.get(name).is_some_and(stays)
+    }
+
+    fn serves_steadily(&self, record: &StandingRecord) -> bool {
+        record.standing == MemberStanding::SERVING
+            && !record.has_stalled(self.now, self.settings.reloadable.min_hold)
     }
 
     /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.
@@ -124,15 +131,17 @@ impl Engine {
     /// Returns the Elastic IPs to assign to their [substitute assignees](Self::substitute_assignee). An address is left out
     /// while the read may lag behind our last call, or behind a call of the previous owner.
     pub(crate) fn adopted_elastic_ips(&self, owning: &OwningStage) -> BTreeMap<RouteResource, Name> {
-        let is_read_current = |route: &RouteKey| {
-            let last_call = owning.swaps().record(route).ended_at().unwrap_or(owning.since());
-            self.routes.observed_from(last_call + READ_LAG).is_some()
-        };
         let routes =
             self.elastic_ips().iter().map(|allocation| RouteKey::Elastic { allocation: allocation.clone() });
-        let adopted =
-            |route: RouteKey| Some((route.resource(), self.substitute_assignee(&route, owning)?.clone()));
-        routes.filter(is_read_current).filter_map(adopted).collect()
+        routes
+            .filter(|route| self.is_read_after_last_call(route, owning))
+            .filter_map(|route| Some((route.resource(), self.substitute_assignee(&route, owning)?.clone())))
+            .collect()
+    }
+
+    fn is_read_after_last_call(&self, route: &RouteKey, owning: &OwningStage) -> bool {
+        let last_call = owning.swaps().record(route).ended_at().unwrap_or(owning.since());
+        self.routes.observed_from(last_call + READ_LAG).is_some()
     }
 
     /// Infers the secondary addresses of `assignee` when we do not know its network interface. Looks up each Elastic IP

@@ -25,17 +25,14 @@ struct InheritedMove {
 
 impl InheritedMoves {
     pub(crate) fn at_claim(now: Time, assignment: &Assignment) -> Self {
-        let inherit = |(resource, from): (&RouteResource, &BTreeSet<Name>)| {
-            Some((
-                resource.clone(),
-                InheritedMove {
-                    from: from.clone(),
-                    to: assignment.assignees.get(resource)?.clone(),
-                    is_reopened: false,
-                },
-            ))
-        };
-        Self { claimed_at: now, moves: assignment.unconfirmed.iter().filter_map(inherit).collect() }
+        let mut moves = BTreeMap::new();
+        for (resource, from) in &assignment.unconfirmed {
+            if let Some(to) = assignment.assignees.get(resource) {
+                let moved = InheritedMove { from: from.clone(), to: to.clone(), is_reopened: false };
+                moves.insert(resource.clone(), moved);
+            }
+        }
+        Self { claimed_at: now, moves }
     }
 
     /// Returns true if the previous owner has lately sent `resource` to `member`, or was about to.

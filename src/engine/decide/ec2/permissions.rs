@@ -91,8 +91,8 @@ impl RoutePermissions {
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
     pub(crate) fn record_denied(&mut self, now: Time, table: &RouteResource, why: ErrorExplanation) -> bool {
         let before = self.denied_during(table).map(|period| *period.start());
-        let denied = Some(PermissionDenial { why, since: before.unwrap_or(now) });
-        self.known.insert(table.clone(), RoutePermission { at: now, denial: denied });
+        let denial = Some(PermissionDenial { why, since: before.unwrap_or(now) });
+        self.known.insert(table.clone(), RoutePermission { at: now, denial });
         before.is_none()
     }
 
@@ -192,7 +192,8 @@ impl RoutePermissions {
         if self.needs_proof(&dry_run.swap.route.resource()) {
             self.next_proof_at = now + DENIAL_RECHECK_INTERVAL;
         }
-        (self.dry_run_sent_at, self.was_last_prioritized) = (Some(now), dry_run.is_prioritized);
+        self.dry_run_sent_at = Some(now);
+        self.was_last_prioritized = dry_run.is_prioritized;
         Effect::DryRun(dry_run.swap)
     }
 
@@ -272,21 +273,25 @@ impl Engine {
     fn dry_run_in_rotation(&self) -> Option<PermissionDryRun> {
         let mut routes = self.managed_routes();
         routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
-        let owners = self.ledger.owner().and_then(|owner| self.peers.get(owner));
-        let urgent = |table: &RouteResource| {
-            self.permissions.is_denied(table)
-                || owners.is_some_and(|peer| peer.denied_resources.contains_key(table))
-        };
-        // EC2 grants permissions per table, so checking one VIP per table is enough. Ties go to the first route in the
-        // list.
-        let oldest = |hurry: bool| {
-            let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
-            fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
-        };
-        let is_hurried = !self.permissions.was_last_prioritized && oldest(true).is_some();
+        let is_prioritized =
+            !self.permissions.was_last_prioritized && self.least_recently_checked(&routes, true).is_some();
         Some(PermissionDryRun {
-            swap: self.swap_to(oldest(is_hurried)?, &self.settings.me)?,
-            is_prioritized: is_hurried,
+            swap: self.swap_to(self.least_recently_checked(&routes, is_prioritized)?, &self.settings.me)?,
+            is_prioritized,
         })
+    }
+
+    /// EC2 grants permissions per table, so checking one VIP per table is enough. Ties go to the first route in the
+    /// list.
+    fn least_recently_checked<'a>(&self, routes: &'a [RouteKey], only_denied: bool) -> Option<&'a RouteKey> {
+        let fits =
+            routes.iter().filter(|route| !only_denied || self.is_denied_here_or_to_owner(&route.resource()));
+        fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
+    }
+
+    fn is_denied_here_or_to_owner(&self, table: &RouteResource) -> bool {
+        let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner));
+        self.permissions.is_denied(table)
+            || owner.is_some_and(|peer| peer.denied_resources.contains_key(table))
     }
 }

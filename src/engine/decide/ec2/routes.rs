@@ -78,7 +78,8 @@ impl RouteTracker {
 
     /// Abandons any read in progress, so that its response is ignored, and schedules a new read for `now`.
     pub(crate) fn restart_read(&mut self, now: Time) {
-        (self.read_started_at, self.next_read_at) = (None, now);
+        self.read_started_at = None;
+        self.next_read_at = now;
     }
 
     /// The newest successful read, if it began after `since`.
@@ -157,7 +158,8 @@ impl RouteTracker {
     /// that result gets lost, the next read starts anyway after `READ_TIMEOUT`.
     pub(crate) fn read_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
         if now >= self.next_read_at && self.read_started_at.is_none_or(|at| now.since(at) >= READ_TIMEOUT) {
-            (self.read_started_at, self.next_read_at) = (Some(now), now);
+            self.read_started_at = Some(now);
+            self.next_read_at = now;
             out.push(Effect::ReadRoutes);
         }
     }
@@ -172,7 +174,8 @@ impl RouteTracker {
         if let Some((_, before)) = self.observed.take() {
             observed.keep_elastic_ips_of(before);
         }
-        (self.observed, self.read_error) = (Some((asked, observed)), None);
+        self.observed = Some((asked, observed));
+        self.read_error = None;
     }
 
     /// Remembers the routes that exist in `observed`, and forgets those that are no longer managed.
@@ -194,10 +197,6 @@ impl RouteTracker {
         fixes: &[(RouteKey, RouteFix)],
         is_owner: bool,
     ) {
-        let target = |route: &RouteKey| match observed.routes.get(route) {
-            Some(ObservedRoute::Active(eni)) => eni.clone(),
-            Some(ObservedRoute::Blackhole(_) | ObservedRoute::Missing) | None => None,
-        };
         let to_swap = fixes.iter().filter(|(_, fix)| matches!(fix, RouteFix::Swap(_)));
         // The owner also reports the deleted routes that vipd may not create, because a witness cannot see them. A
         // follower must not, because its report could start a turn that repairs nothing.
@@ -205,7 +204,7 @@ impl RouteTracker {
             .iter()
             .filter(|(route, fix)| is_owner && *fix == RouteFix::NeedsOperator && !route.is_elastic());
         let wrong = to_swap.chain(deleted).take(WRONG_REPORTED_MAX);
-        self.wrong_routes = wrong.map(|(route, _)| (route.clone(), target(route))).collect();
+        self.wrong_routes = wrong.map(|(route, _)| (route.clone(), active_target(observed, route))).collect();
     }
 
     pub(crate) fn on_read_failed(&mut self, error: &CloudError) {
@@ -218,6 +217,13 @@ impl RouteTracker {
         if self.next_read_at <= asked {
             self.next_read_at = asked + interval;
         }
+    }
+}
+
+fn active_target(observed: &ObservedRoutes, route: &RouteKey) -> Option<EniId> {
+    match observed.routes.get(route) {
+        Some(ObservedRoute::Active(eni)) => eni.clone(),
+        Some(ObservedRoute::Blackhole(_) | ObservedRoute::Missing) | None => None,
     }
 }
 
@@ -357,22 +363,23 @@ impl Engine {
         // `ROUTES_MAX` routes, because the excess tables are never assigned one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
-        let destination = |route: &RouteKey| {
-            let OwnershipStage::Owning(o) = &self.stage else {
-                return self.destination(route, self.ledger.assignee_of(&route.resource())?);
-            };
-            let is_undecided = self.needs_first_assignment(o.assigner())
-                || self.is_new_elastic_ip(route, o)
-                || (all_fit && self.is_new_table(route));
-            if is_undecided { None } else { self.destination(route, self.assignee_of(route)) }
-        };
         plan(
             observed,
             &self.settings.vips,
             self.elastic_ips(),
             self.settings.reloadable.create_missing,
-            destination,
+            |route| self.decided_destination(route, all_fit),
         )
+    }
+
+    fn decided_destination(&self, route: &RouteKey, all_fit: bool) -> Option<RouteDestination> {
+        let OwnershipStage::Owning(o) = &self.stage else {
+            return self.destination(route, self.ledger.assignee_of(&route.resource())?);
+        };
+        let is_undecided = self.needs_first_assignment(o.assigner())
+            || self.is_new_elastic_ip(route, o)
+            || (all_fit && self.is_new_table(route));
+        if is_undecided { None } else { self.destination(route, self.assignee_of(route)) }
     }
 
     /// Returns the current interval between reads of the routes (FENCING.md, F-c).

@@ -132,12 +132,13 @@ impl Engine {
 impl Engine {
     /// Returns the error from the last read of the subnets, but only if the zone of some table is still unknown.
     pub fn zone_error(&self) -> Option<&ErrorExplanation> {
-        let is_unknown = |table: RouteTableId| {
-            let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
-            !was_read && !self.ledger.assignment.zones.contains_key(&table)
-        };
         let error = self.zones.error.as_ref()?;
-        self.tables_needing_subnets().any(is_unknown).then_some(error)
+        self.tables_needing_subnets().any(|table| self.is_zone_of_table_unknown(&table)).then_some(error)
+    }
+
+    fn is_zone_of_table_unknown(&self, table: &RouteTableId) -> bool {
+        let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(table));
+        !was_read && !self.ledger.assignment.zones.contains_key(table)
     }
 
     /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does

@@ -228,11 +228,13 @@ impl CommandAdviser<'_> {
     }
 
     fn assigned_after(&self, drained: &[Name], resource: &RouteResource) -> Option<Name> {
-        let orders = |ledger: &mut Ledger| {
-            self.undrain(ledger);
-            ledger.drained.extend(drained.iter().cloned());
-        };
-        self.engine.assignment_after(orders)?.assignees.remove(resource)
+        self.engine
+            .assignment_after(|ledger: &mut Ledger| {
+                self.undrain(ledger);
+                ledger.drained.extend(drained.iter().cloned());
+            })?
+            .assignees
+            .remove(resource)
     }
 
     fn successor(&self, to: Option<&Name>, force: &ForceRequirement) -> Result<Name, RequestRefusal> {

@@ -282,19 +282,24 @@ impl Engine {
         if frontends().any(|of| of.without_servers.tally_if_failing_for(REJECTION_SPAN, self.now).is_some()) {
             return Some(NoServerOutcome::TurnedAway);
         }
-        // A page of statistics is answered too, so only a frontend that is known to serve clients can vouch for them.
-        let vouches = |(name, frontend): (&String, &FrontendHistory)| {
-            self.is_known_service_frontend(name)
-                && frontend.without_servers.within(REJECTION_MEMORY, self.now).answered > 0
-        };
-        // A monitor's answers may outnumber the clients that fail.
-        let is_sound = |frontend: &FrontendHistory| {
-            let tally = frontend.requests.within(REJECTION_MEMORY, self.now);
-            tally.failed() <= tally.answered / ANSWERS_PER_FAILURE
-                && frontend.without_servers.failures(self.now).is_none()
-        };
-        let is_answered = self.service_frontends().any(vouches) && frontends().all(is_sound);
+        let is_answered = self
+            .service_frontends()
+            .any(|(name, frontend)| self.has_answered_without_servers(name, frontend))
+            && frontends().all(|frontend| self.is_frontend_sound(frontend));
         Some(if is_answered { NoServerOutcome::Answered } else { NoServerOutcome::Unknown })
+    }
+
+    /// A page of statistics is answered too, so only a frontend that is known to serve clients can vouch for them.
+    fn has_answered_without_servers(&self, name: &str, frontend: &FrontendHistory) -> bool {
+        self.is_known_service_frontend(name)
+            && frontend.without_servers.within(REJECTION_MEMORY, self.now).answered > 0
+    }
+
+    fn is_frontend_sound(&self, frontend: &FrontendHistory) -> bool {
+        // A monitor's answers may outnumber the clients that fail.
+        let tally = frontend.requests.within(REJECTION_MEMORY, self.now);
+        tally.failed() <= tally.answered / ANSWERS_PER_FAILURE
+            && frontend.without_servers.failures(self.now).is_none()
     }
 }
 

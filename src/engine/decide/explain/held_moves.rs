@@ -44,16 +44,18 @@ impl Engine {
             .staying
             .iter()
             .flat_map(|held| held.resources.iter().map(|resource| (resource, &held.motive)));
-        let is_listed =
-            |resource: &RouteResource| listed.iter().any(|clients| clients.resources.contains(resource));
         let mut all: BTreeMap<&Name, StayingClients> = BTreeMap::new();
-        for (resource, motive) in moving.chain(waiting).filter(|(resource, _)| !is_listed(resource)) {
+        for (resource, motive) in moving.chain(waiting).filter(|(resource, _)| !is_listed(listed, resource)) {
             let Some(on) = self.ledger.assignment.assignees.get(resource) else { continue };
             let clients = all.entry(on).or_insert_with(|| staying_on(on, motive.clone(), PAUSED_REASON));
             clients.resources.push(resource.clone());
         }
         all.into_values().collect()
     }
+}
+
+fn is_listed(listed: &[StayingClients], resource: &RouteResource) -> bool {
+    listed.iter().any(|clients| clients.resources.contains(resource))
 }
 
 fn staying_on(on: &Name, motive: String, why: &str) -> StayingClients {

@@ -41,10 +41,13 @@ impl Promise {
     /// Decides whether an append of `term` may be accepted at `now`.
     pub fn on_append(&mut self, term: Term, now: Time) -> AppendDecision {
         match self.leader_death {
-            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => AppendDecision::Accept,
+            Some((dead_term, _)) if dead_term != term || mutant::on(Mutant::DeafToTheDead) => {
+                AppendDecision::Accept
+            }
             Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => AppendDecision::IgnoreDeadLeader,
-            Some((ended, _)) => {
-                (self.leader_death, self.mistaken_death_term) = (None, ended);
+            Some((dead_term, _)) => {
+                self.leader_death = None;
+                self.mistaken_death_term = dead_term;
                 AppendDecision::LeaderIsAlive
             }
             None => AppendDecision::Accept,
@@ -59,12 +62,13 @@ impl Promise {
         if self.voted_term > term {
             return false;
         }
-        let hears = mutant::on(Mutant::DeafToTheDead) || mutant::on(Mutant::NoAckToTheDead);
-        if self.leader_death.is_some_and(|(ended, _)| ended == term) && !hears {
+        let ignores_death = mutant::on(Mutant::DeafToTheDead) || mutant::on(Mutant::NoAckToTheDead);
+        if self.leader_death.is_some_and(|(dead_term, _)| dead_term == term) && !ignores_death {
             return false;
         }
         if term > self.term {
-            (self.term, self.until) = (term, Time::default());
+            self.term = term;
+            self.until = Time::default();
         }
         if term == self.term && term != self.transferring_term {
             self.until = self.until.max(until);
@@ -73,11 +77,11 @@ impl Promise {
     }
 
     /// Returns true if the promise no longer binds this member at `now`. The member may then vote for a peer, or count
-    /// the peer's vote. If the peer has seen a leader die, `their_end` is that leader's term. Otherwise it is zero.
-    pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
+    /// the peer's vote. If the peer has seen a leader die, `peer_dead_term` is that leader's term. Otherwise it is zero.
+    pub fn may_vote(&self, now: Time, peer_dead_term: Term) -> bool {
         let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
-        let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
-        has_expired || (self.dead_leader_term(now) == self.term && they_saw_end)
+        let peer_saw_death = peer_dead_term == self.term || mutant::on(Mutant::OneSawTheEnd);
+        has_expired || (self.dead_leader_term(now) == self.term && peer_saw_death)
     }
 
     /// Whether this member may ask for votes at `now`.
@@ -111,7 +115,7 @@ impl Promise {
     /// Returns true if this member has already concluded, rightly or wrongly, that the leader of `term` is dead. A
     /// lifeline to that leader would then provide no new information.
     pub fn has_declared_dead(&self, term: Term) -> bool {
-        self.leader_death.is_some_and(|(ended, _)| ended == term) || term == self.mistaken_death_term
+        self.leader_death.is_some_and(|(dead_term, _)| dead_term == term) || term == self.mistaken_death_term
     }
 
     /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. After that

@@ -164,10 +164,12 @@ impl AddressTracker {
 
     /// Returns true if the kernel has neither added nor refused some VIP yet.
     pub(crate) fn is_adding(&self) -> bool {
-        let is_open =
-            |trying: &AddressAttempt| trying.operation == AddressOperation::Add && trying.refusals == 0;
         self.ipv6_problem.is_none()
-            && self.attempts.iter().any(|(vip, trying)| is_open(trying) && !self.present.contains(vip))
+            && self.attempts.iter().any(|(vip, trying)| {
+                trying.operation == AddressOperation::Add
+                    && trying.refusals == 0
+                    && !self.present.contains(vip)
+            })
     }
 
     /// Returns true while the removal of a VIP is under way. The VIP is still present, but is about to disappear.
@@ -244,14 +246,14 @@ impl AddressTracker {
             && let Some(why) = error
         {
             let before = self.refusal.take();
-            let lasts =
+            let penalty =
                 before.as_ref().map_or(REFUSAL_PENALTY.first, |before| match now.time.since(before.at) {
                     passed if passed < before.penalty => before.penalty,
                     _ => REFUSAL_PENALTY.next(before.penalty),
                 });
             let mut vips = before.map_or_else(BTreeSet::new, |before| before.vips);
             vips.insert(vip);
-            self.refusal = Some(AddressRefusal { at: now.time, penalty: lasts, why, vips });
+            self.refusal = Some(AddressRefusal { at: now.time, penalty, why, vips });
         }
     }
 
@@ -440,10 +442,10 @@ impl Engine {
     /// Returns the reason why this member cannot serve all clients, if any. Such a problem can exist even while the
     /// health checks pass.
     fn service_problem(&self) -> Option<String> {
-        let lacks_private_ips =
-            || if self.settings.vips.is_empty() { None } else { self.private_ip_problem() };
         let problem = self.why_unreachable().or_else(|| self.address_problem());
-        problem.or_else(lacks_private_ips).or_else(|| self.proxy_problem())
+        problem
+            .or_else(|| if self.settings.vips.is_empty() { None } else { self.private_ip_problem() })
+            .or_else(|| self.proxy_problem())
     }
 
     /// Returns true if this member is unhealthy but could still serve some clients. That is the case if its only
@@ -475,7 +477,7 @@ impl Engine {
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
-    /// Returns the result of the health checks, downgraded to `Unhealthy` if `shortfall` finds a problem.
+    /// Returns the result of the health checks, downgraded to `Unhealthy` if `service_problem` finds a problem.
     pub(crate) fn effective_health(&self) -> Health {
         match self.service_problem() {
             Some(why) if !self.health().is_unhealthy() => Health::Unhealthy(why),
@@ -486,17 +488,23 @@ impl Engine {
     /// Returns true if every address is present, and none is set to expire or is being removed. Pending removals matter
     /// because a removal that began before this claim may still take effect.
     pub(crate) fn has_addresses(&self, now: StepTime) -> bool {
-        let is_going = |vip| {
-            self.addresses
-                .attempts
-                .get(vip)
-                .is_some_and(|t| t.operation != AddressOperation::Add && now.time < t.retry_at)
-        };
+        self.settings
+            .vips
+            .iter()
+            .all(|vip| self.is_vip_present_to_stay(vip) && !self.is_vip_being_removed(vip, now.time))
+    }
+
+    fn is_vip_present_to_stay(&self, vip: &Vip) -> bool {
         // Ignore a possible expiry if the relay is disabled, because expiries are normally set only for the relay.
         let relays = !self.settings.relay_limit.is_zero();
-        let is_there =
-            |vip| self.addresses.present.contains(vip) && !(relays && self.addresses.may_be_limited(vip));
-        self.settings.vips.iter().all(|vip| is_there(vip) && !is_going(vip))
+        self.addresses.present.contains(vip) && !(relays && self.addresses.may_be_limited(vip))
+    }
+
+    fn is_vip_being_removed(&self, vip: &Vip, now: Time) -> bool {
+        self.addresses
+            .attempts
+            .get(vip)
+            .is_some_and(|t| t.operation != AddressOperation::Add && now < t.retry_at)
     }
 
     /// Whether every VIP on this host is known to expire, either after `vip.lifetime_s` or at the relay's limit.

@@ -21,21 +21,30 @@ impl Engine {
         let backends = self.health_summary.proxies_down.as_ref().map(|down| &down.backends);
         let states: BTreeMap<ServicePart, ServicePartState> =
             backends.into_iter().flat_map(BackendStates::parts).collect();
-        let judge = |part: ServicePart| {
-            let seen = states.get(&part).or_else(|| self.contacts.view().parts.get(&part)).copied();
-            let has_servers = match &part {
-                ServicePart::Backend(name) => backends.and_then(|all| all.has_servers.get(name)).copied(),
-                ServicePart::Port(_) | ServicePart::Vip(_) | ServicePart::ElasticIps => None,
-            };
-            let is_expected = self.declared.expects(&part) || self.is_expected_by_peer(&part);
-            let mut entry = self.judge_part(
-                DeclaredServicePart { part, state: ServicePartState::Unknown, is_expected, has_servers },
-                seen,
-            );
-            entry.is_expected = is_expected || self.works_everywhere(&entry);
-            entry
+        self.declared_parts()
+            .into_iter()
+            .map(|part| self.next_declared_part(part, backends, &states))
+            .collect()
+    }
+
+    fn next_declared_part(
+        &self,
+        part: ServicePart,
+        backends: Option<&BackendStates>,
+        states: &BTreeMap<ServicePart, ServicePartState>,
+    ) -> DeclaredServicePart {
+        let seen = states.get(&part).or_else(|| self.contacts.view().parts.get(&part)).copied();
+        let has_servers = match &part {
+            ServicePart::Backend(name) => backends.and_then(|all| all.has_servers.get(name)).copied(),
+            ServicePart::Port(_) | ServicePart::Vip(_) | ServicePart::ElasticIps => None,
         };
-        self.declared_parts().into_iter().map(judge).collect()
+        let is_expected = self.declared.expects(&part) || self.is_expected_by_peer(&part);
+        let mut entry = self.judge_part(
+            DeclaredServicePart { part, state: ServicePartState::Unknown, is_expected, has_servers },
+            seen,
+        );
+        entry.is_expected = is_expected || self.works_everywhere(&entry);
+        entry
     }
 
     fn declared_parts(&self) -> Vec<ServicePart> {
@@ -94,14 +103,11 @@ impl Engine {
 
     /// A backend that is empty on every member may be so on purpose, as one that only redirects.
     fn lacks_servers(&self, backend: &DeclaredServicePart) -> bool {
-        let has_servers = |peer: &PeerReport| {
-            peer.declared.get(&backend.part).is_some_and(|there| there.has_servers == Some(true))
-        };
         backend.has_servers == Some(false)
             && self
                 .other_haproxy_reports()
                 .flatten()
-                .any(|peer| self.is_report_current(peer) && has_servers(peer))
+                .any(|peer| self.is_report_current(peer) && peer_has_servers(peer, &backend.part))
     }
 
     /// Returns true if `report` still shows what that member's HAProxy has. A member whose HAProxy is down repeats its last
@@ -137,4 +143,8 @@ impl Engine {
             proxies.filter(|member| member.name != self.settings.me && self.raft.is_voter(&member.name));
         others.map(|member| self.peers.get(&member.name))
     }
+}
+
+fn peer_has_servers(peer: &PeerReport, part: &ServicePart) -> bool {
+    peer.declared.get(part).is_some_and(|there| there.has_servers == Some(true))
 }

@@ -26,12 +26,9 @@ impl HostNotices {
     /// within `relay_limit` plus a margin. This gives open connections the whole of `relay_limit` to finish after the
     /// move.
     pub(crate) fn follow(&mut self, now: WallMs, relay_limit: Duration, out: &mut Vec<Effect>) {
-        let is_within = |notice: &HostNotice, limit: Duration| {
-            notice.time.is_some_and(|time| Duration::from_millis(time.0.saturating_sub(now.0)) <= limit)
-        };
         let judged = self.all.iter().map(|notice| HostNotice {
-            is_near: is_within(notice, relay_limit + SCHEDULED_EVENT_MARGIN),
-            is_beginning: is_within(notice, SCHEDULED_EVENT_LAST_CALL),
+            is_near: is_within(notice, now, relay_limit + SCHEDULED_EVENT_MARGIN),
+            is_beginning: is_within(notice, now, SCHEDULED_EVENT_LAST_CALL),
             ..*notice
         });
         // Rank a termination above a Spot interruption, because a termination has a lifecycle hook waiting on it. The
@@ -42,4 +39,8 @@ impl HostNotices {
             out.push(Effect::Notify(LogNotice::HostNoticeChanged(worst)));
         }
     }
+}
+
+fn is_within(notice: &HostNotice, now: WallMs, limit: Duration) -> bool {
+    notice.time.is_some_and(|time| Duration::from_millis(time.0.saturating_sub(now.0)) <= limit)
 }

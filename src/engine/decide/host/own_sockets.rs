@@ -18,7 +18,7 @@ pub struct ListenerTracker {
     process: Option<(u32, Time)>,
     /// The parts that have worked beside that process, after its predecessor had stopped listening.
     working_parts: BTreeMap<ServicePart, ServicePartState>,
-    /// The named ports and the secondary addresses for which `settled` holds.
+    /// The named ports and the secondary addresses for which `working_parts` holds.
     ports_and_ips: (BTreeSet<u16>, Vec<IpAddr>),
     /// Since when the listings have offered no address, although HAProxy has lost nothing.
     empty_since: Option<Time>,
@@ -32,11 +32,13 @@ impl ListenerTracker {
         let process =
             if plan.is_healthy && !plan.named_ports.is_empty() { plan.haproxy_process } else { None };
         if process != self.process.map(|(id, _)| id) {
-            (self.process, self.working_parts) = (process.map(|id| (id, now)), BTreeMap::new());
+            self.process = process.map(|id| (id, now));
+            self.working_parts = BTreeMap::new();
         }
         let wanted = (plan.named_ports.clone(), plan.private_ips.clone());
         if wanted != self.ports_and_ips {
-            (self.ports_and_ips, self.working_parts) = (wanted, BTreeMap::new());
+            self.ports_and_ips = wanted;
+            self.working_parts = BTreeMap::new();
         }
         let (_, since) = self.process?;
         Some(RELOAD_OVERLAP.saturating_sub(now.since(since))).filter(|left| !left.is_zero())

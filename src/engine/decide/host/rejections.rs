@@ -285,8 +285,10 @@ impl Engine {
         for name in self.backends_down_as_empty() {
             hidden.insert(name, format!("backend {name} has no server configured"));
         }
-        let reasons = [truncate(&Vec::from_iter(hidden.into_values()).join(", ")), down.why.clone()];
-        Vec::from_iter(reasons.into_iter().filter(|why| !why.is_empty())).join(", ")
+        let hidden: Vec<String> = hidden.into_values().collect();
+        let reasons = [truncate(&hidden.join(", ")), down.why.clone()];
+        let reasons: Vec<String> = reasons.into_iter().filter(|why| !why.is_empty()).collect();
+        reasons.join(", ")
     }
 
     /// The number of frontends and backends that deserve a warning. No counter shows whom a disabled frontend refuses, and an

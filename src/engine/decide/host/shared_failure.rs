@@ -197,9 +197,12 @@ impl Engine {
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
     /// enough: a member that lacks one address is unhealthy, but still serves its other addresses.
     pub(crate) fn shows_failure(&self, report: &PeerReport) -> bool {
-        let lacks_backend =
-            || ProxyHealth::of_report(report).is_some_and(|proxies| self.has_proxy_shortfall(proxies));
-        report.health.is_unhealthy() && (!report.serves_some || report.has_closed_port() || lacks_backend())
+        report.health.is_unhealthy()
+            && (!report.serves_some || report.has_closed_port() || self.lacks_backend_of_others(report))
+    }
+
+    fn lacks_backend_of_others(&self, report: &PeerReport) -> bool {
+        ProxyHealth::of_report(report).is_some_and(|proxies| self.has_proxy_shortfall(proxies))
     }
 
     /// Returns true if `proxies` fall short of those of a healthy member that may own the VIP.

@@ -91,7 +91,8 @@ impl RouteAssigner {
     }
 
     pub(crate) fn request_rebalance(&mut self) {
-        (self.rebalance_reason, self.last_review) = (Some(SwitchoverReason::by_operator().text), None);
+        self.rebalance_reason = Some(SwitchoverReason::by_operator().text);
+        self.last_review = None;
     }
 
     /// Forces the assignment to be recomputed. Called when a swap or a read completes, because the result may change
@@ -167,13 +168,14 @@ fn changes<'a>(
     owner: &'a Name,
 ) -> impl Iterator<Item = AssigneeChange<'a>> {
     let resources: BTreeSet<&RouteResource> = before.keys().chain(after.keys()).collect();
-    let assignee = move |assignees: &'a ResourceAssignees, resource| assignees.get(resource).unwrap_or(owner);
-    let change = move |resource| AssigneeChange {
-        resource,
-        from: assignee(before, resource),
-        to: assignee(after, resource),
-    };
-    resources.into_iter().map(change).filter(|change| change.from != change.to)
+    resources
+        .into_iter()
+        .map(move |resource| AssigneeChange {
+            resource,
+            from: before.get(resource).unwrap_or(owner),
+            to: after.get(resource).unwrap_or(owner),
+        })
+        .filter(|change| change.from != change.to)
 }
 
 /// Joins the rationales of several resources, without repeating a sentence.
@@ -184,7 +186,8 @@ fn merge<'a>(rationales: impl Iterator<Item = &'a MoveRationale>) -> MoveRationa
         reasons.insert(rationale.reason.as_str());
         passed_over.extend(rationale.passed_over.iter().cloned());
     }
-    MoveRationale { reason: Vec::from_iter(reasons).join("; "), passed_over: Vec::from_iter(passed_over) }
+    let reasons: Vec<&str> = reasons.into_iter().collect();
+    MoveRationale { reason: reasons.join("; "), passed_over: passed_over.into_iter().collect() }
 }
 
 /// The assignment that the ledger should have.
@@ -211,11 +214,12 @@ impl Engine {
             return;
         }
         let members = facts.possible_assignees(&self.standings);
-        let is_reviewed = |(at, seen): &(Time, PossibleAssignees)| {
-            *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
-        };
+        let is_reviewed = assigner
+            .last_review
+            .as_ref()
+            .is_some_and(|(at, seen)| *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL);
         let must_propose_again = assigner.is_outdated && assigner.assign_proposal.is_due(now.time);
-        if assigner.last_review.as_ref().is_some_and(is_reviewed) && !must_propose_again {
+        if is_reviewed && !must_propose_again {
             return;
         }
         let mut review = self.compute_assignment(facts, &self.standings, owning, &members);
@@ -269,7 +273,8 @@ impl Engine {
         assigner: &mut RouteAssigner,
         review: &AssignmentReview,
     ) -> Effect {
-        let (AssignmentReview { routing, zones, next }, current) = (review, &self.ledger.assignment);
+        let AssignmentReview { routing, zones, next } = review;
+        let current = &self.ledger.assignment;
         let mut losses: BTreeMap<&Name, Vec<MoveRationale>> = BTreeMap::new();
         for AssigneeChange { resource, from, to } in
             changes(&current.assignees, &next.assignees, &self.settings.me)
@@ -335,21 +340,6 @@ impl Engine {
         zones: &BTreeMap<RouteTableId, Name>,
         owning: &OwningStage,
     ) -> AssignableResources {
-        let pool = |zone: &Name| ResourcePool {
-            resources: zones
-                .iter()
-                .filter(|(_, of)| *of == zone)
-                .map(|(table, _)| RouteResource::Table(table.clone()))
-                .collect(),
-            local_members: self
-                .standings
-                .iter()
-                .map(|(name, _)| name)
-                .filter(|name| self.is_in_zone(name, zone))
-                .cloned()
-                .collect(),
-            return_policy: ReturnPolicy::WhenFit,
-        };
         let mut states = BTreeMap::new();
         let current = &self.ledger.assignment;
         for route in self.managed_routes() {
@@ -371,8 +361,31 @@ impl Engine {
                 });
             }
         }
-        let zones = zones.values().collect::<BTreeSet<_>>().into_iter().map(pool).collect();
+        let zones = zones
+            .values()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(|zone| self.zone_pool(zone, zones))
+            .collect();
         AssignableResources { states, zones, move_order: owning.assigner().rebalance_reason.clone() }
+    }
+
+    fn zone_pool(&self, zone: &Name, zones: &BTreeMap<RouteTableId, Name>) -> ResourcePool {
+        ResourcePool {
+            resources: zones
+                .iter()
+                .filter(|(_, of)| *of == zone)
+                .map(|(table, _)| RouteResource::Table(table.clone()))
+                .collect(),
+            local_members: self
+                .standings
+                .iter()
+                .map(|(name, _)| name)
+                .filter(|name| self.is_in_zone(name, zone))
+                .cloned()
+                .collect(),
+            return_policy: ReturnPolicy::WhenFit,
+        }
     }
 
     fn resource_state(&self, route: &RouteKey, owning: &OwningStage) -> ResourceState {
@@ -388,8 +401,8 @@ impl Engine {
         // Treat a read from before our claim as stale, because it may not reflect the previous owner's last route
         // change.
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
-        let is_former =
-            |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
+        let former = assignment.unconfirmed.get(&resource);
+        let shown_former = shown.filter(|name| former.is_some_and(|former| former.contains(*name)));
         let assignee = match assignment.assignees.get(&resource) {
             None if route.is_elastic() => first,
             assigned => assigned,
@@ -411,7 +424,7 @@ impl Engine {
         }
         ResourceState {
             assignee: assignee.cloned(),
-            former_assignee: if is_open { shown.filter(is_former).cloned() } else { None },
+            former_assignee: if is_open { shown_former.cloned() } else { None },
             refused_targets: refused.into_iter().chain(blocked.cloned()).collect(),
             barred_targets: members
                 .filter(|name| route.is_elastic() && !self.can_receive(route, name))

@@ -53,8 +53,7 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> OwnershipStage {
         let me = &self.settings.me;
-        let mine = |c: &&Claim| (c.member == *me && c.term == self.term()) || mutant::on(Mutant::OwnClaim);
-        if let Some(claim) = self.ledger.claim.as_ref().filter(mine) {
+        if let Some(claim) = self.ledger.claim.as_ref().filter(|claim| self.is_claim_of_this_term(claim)) {
             let claim = claim.clone();
             let passed_over = self.facts().passed_over_by(&claim);
             out.push(Effect::Notify(LogNotice::Owning { term: claim.term, epoch: claim.epoch, passed_over }));
@@ -106,6 +105,10 @@ impl Engine {
             }
         }
         OwnershipStage::Claiming(claiming)
+    }
+
+    fn is_claim_of_this_term(&self, claim: &Claim) -> bool {
+        (claim.member == self.settings.me && claim.term == self.term()) || mutant::on(Mutant::OwnClaim)
     }
 
     fn yield_to(

@@ -42,8 +42,8 @@ impl ElectionBackoff {
     /// Creates the state with no votes counted. The first pause is shorter than any election timeout, so it has no
     /// effect if the disk is fast.
     pub fn new(election_min: Duration) -> Self {
-        let range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
-        Self { pause_range: range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
+        let pause_range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
+        Self { pause_range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
     /// Pauses this member's campaigning after it has saved a vote for any candidate, including itself. `random` picks
@@ -66,7 +66,8 @@ impl ElectionBackoff {
 
     /// Resets the backoff when this member becomes the leader or hears from one.
     pub fn on_leader_known(&mut self) {
-        (self.votes, self.pause_ends) = (0, None);
+        self.votes = 0;
+        self.pause_ends = None;
     }
 
     /// Whether this member may ask a voter for its vote in a new election. `sync` is how long that voter's disk takes

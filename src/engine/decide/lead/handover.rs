@@ -354,22 +354,25 @@ impl Engine {
         if now.time.since(since) < patience + self.transfers.slow_disk_delay {
             return OwnershipStage::Transferred { since };
         }
-        // Prefer members that we have not tried yet.
-        let was_asked = |name: &Name| {
-            self.raft.incarnation_of(name).is_some_and(|id| self.transfers.unresponsive_targets.contains(&id))
-        };
-        let other = || {
-            facts.pick_best_by(&SuccessorFilter::AnyEligible, |member| {
-                Ok([(usize::from(was_asked(member.name())), "it was asked already")])
-            })
-        };
-        if let Some(to) = owner.or_else(|| Some(other()?.name))
+        if let Some(to) = owner.or_else(|| self.pick_next_transfer_target(&facts))
             && let Some(id) = self.raft.incarnation_of(&to)
         {
             self.trigger_transfer(id, out);
             out.push(Effect::Notify(LogNotice::TransferTriggered { to }));
         }
         OwnershipStage::Transferred { since: now.time }
+    }
+
+    /// Prefers members that we have not tried yet.
+    fn pick_next_transfer_target(&self, facts: &PlacementFacts<'_>) -> Option<Name> {
+        let best = facts.pick_best_by(&SuccessorFilter::AnyEligible, |member| {
+            Ok([(usize::from(self.was_asked_to_lead(member.name())), "it was asked already")])
+        })?;
+        Some(best.name)
+    }
+
+    fn was_asked_to_lead(&self, name: &Name) -> bool {
+        self.raft.incarnation_of(name).is_some_and(|id| self.transfers.unresponsive_targets.contains(&id))
     }
 
     /// Answers the request for a switchover as soon as its result is known.

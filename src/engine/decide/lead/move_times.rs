@@ -18,11 +18,16 @@ pub(crate) struct MoveTimes {
 }
 
 impl MoveTimes {
-    pub(crate) fn begin(lost: Option<Time>, campaign: Option<Time>, led: Time) -> Self {
+    pub(crate) fn begin(
+        leader_heard_at: Option<Time>,
+        campaigned_at: Option<Time>,
+        elected_at: Time,
+    ) -> Self {
         // Ignore a campaign that belongs to another election. The winning campaign must have started between our last
         // contact with the previous leader and our election.
-        let campaign = campaign.filter(|c| lost.is_none_or(|l| *c >= l) && *c <= led);
-        Self { leader_heard_at: lost, campaigned_at: campaign, elected_at: led, ..Self::default() }
+        let campaigned_at =
+            campaigned_at.filter(|c| leader_heard_at.is_none_or(|l| *c >= l) && *c <= elected_at);
+        Self { leader_heard_at, campaigned_at, elected_at, ..Self::default() }
     }
 
     /// Returns the duration of each phase, and the total. Each phase starts when the previous one ends. A switchover

@@ -169,9 +169,7 @@ impl Engine {
 
     fn is_restart_confirmed(&self, members: &MemberStates<'_>) -> bool {
         let mut running = members.others.iter().filter(|other| other.is_reporting() && !other.has_exited());
-        let confirms =
-            |other: &MemberState<'_>| members.contact(other.name(), &self.settings.me).is_restart_awaited;
-        running.all(confirms)
+        running.all(|other| members.contact(other.name(), &self.settings.me).is_restart_awaited)
             && members.contacts_with(&self.settings.me).any(|contact| contact.is_restart_awaited)
     }
 }
@@ -243,15 +241,18 @@ impl Engine {
 
     /// Returns true if every member with a route table or an Elastic IP can keep its clients.
     fn do_assignees_serve(&self, members: &MemberStates<'_>) -> bool {
-        let serves = |member: &MemberState<'_>| {
-            let is_staying = !member.is_stopping() && !member.notice_urgency().is_leaving();
-            let is_sound = member.is_reporting() && member.grade() <= ServiceGrade::Unknown;
-            // A member that knows of its closed ports is not lost.
-            let knows = self.peers.get(member.name()).is_some_and(|report| report.port_finding.is_some());
-            let is_lost = member.contact.ports.are_all_closed() && !knows;
-            member.is_awaited || (is_staying && is_sound && !is_lost)
-        };
         let others = members.iter().filter(|member| self.ledger.owner() != Some(member.name()));
-        others.filter(|member| self.ledger.assignment.has_member(member.name())).all(serves)
+        others
+            .filter(|member| self.ledger.assignment.has_member(member.name()))
+            .all(|member| self.does_assignee_serve(member))
+    }
+
+    fn does_assignee_serve(&self, member: &MemberState<'_>) -> bool {
+        let is_staying = !member.is_stopping() && !member.notice_urgency().is_leaving();
+        let is_sound = member.is_reporting() && member.grade() <= ServiceGrade::Unknown;
+        // A member that knows of its closed ports is not lost.
+        let knows = self.peers.get(member.name()).is_some_and(|report| report.port_finding.is_some());
+        let is_lost = member.contact.ports.are_all_closed() && !knows;
+        member.is_awaited || (is_staying && is_sound && !is_lost)
     }
 }

@@ -61,9 +61,9 @@ enum ShutdownHandover {
 impl ShutdownState {
     /// Returns the shutdown state after a stop signal. A repeated signal changes nothing, except that it can escalate
     /// `StopScope::Daemon` to `StopScope::Host`.
-    pub(crate) fn on_signal(before: Option<Self>, now: Time, what: StopScope) -> Self {
-        let first = Self { scope: what, since: now, routed_until: now, handover: ShutdownHandover::Due(now) };
-        before.map_or(first, |before| Self { scope: before.scope.max(what), ..before })
+    pub(crate) fn on_signal(before: Option<Self>, now: Time, scope: StopScope) -> Self {
+        let first = Self { scope, since: now, routed_until: now, handover: ShutdownHandover::Due(now) };
+        before.map_or(first, |before| Self { scope: before.scope.max(scope), ..before })
     }
 
     pub(crate) fn take_due_handover(&mut self, now: Time) -> bool {
@@ -86,7 +86,7 @@ impl Engine {
 
     pub(crate) fn stop_request(&self) -> ControlRequest {
         let reason = SwitchoverCause::Stop.reason(&self.settings.me, "");
-        let what = RequestedAction::Transfer {
+        let action = RequestedAction::Transfer {
             to: None,
             reason,
             mode: TransferMode::Execute,
@@ -94,7 +94,7 @@ impl Engine {
         };
         ControlRequest {
             id: STOP_REQUEST,
-            action: what,
+            action,
             pause_policy: PausePolicy::Move,
             // If only vipd stops, its HAProxy goes on serving, so the clients need not settle for less.
             is_forced: self.is_host_stopping(),
@@ -220,9 +220,8 @@ impl Engine {
     fn needs_substitute(&self) -> bool {
         let me = &self.settings.me;
         let assignment = &self.ledger.assignment;
-        let keeps =
-            || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
-        let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
+        let has_to_move = assignment.may_have_table(me)
+            || (assignment.may_have_elastic_ip(me) && !self.may_leave_elastic_ips_on(me));
         has_to_move && self.standings.iter().any(|(other, _)| self.standings.should_yield(me, other))
     }
 

@@ -2,10 +2,10 @@
 //! hole 9).
 //!
 //! ```text
-//!   Requested::Members --allowed?--> Effect::Change --Event::MembersChanged--> Effect::Answer
-//!          '--- the owner is to leave: it hands over first, and the next leader gets the request again
-//!   a change was left half done for a second    --> Change::Finish
-//!   a member's own file has another description --> Change::Describe
+//!   RequestedAction::Members --allowed?--> Effect::ChangeMembership --Event::MembersChanged--> Effect::Respond
+//!                '--- the owner is to leave: it hands over first, and the next leader gets the request again
+//!   a change was left half done for a second    --> MembershipChange::LeaveJointConsensus
+//!   a member's own file has another description --> MembershipChange::UpdateDescription
 //! ```
 //!
 //! Only one change runs at a time. If an old and a new majority could be disjoint, the change takes two log entries
@@ -171,9 +171,9 @@ impl Engine {
         if let Some(same) = others().find(|m| m.name == member.name && !is_same_learner(m)) {
             return Err(RequestRefusal::AlreadyMember(same.name.clone()));
         }
-        let has_that_address =
-            |m: &&MemberDescription| m.name != member.name && m.peer.eq_ignore_ascii_case(&member.peer);
-        if let Some(there) = others().find(has_that_address) {
+        if let Some(there) =
+            others().find(|m| m.name != member.name && m.peer.eq_ignore_ascii_case(&member.peer))
+        {
             return Err(RequestRefusal::AddressInUse(member.peer.clone(), there.name.clone()));
         }
         let many = self.raft.nodes.len();
@@ -312,13 +312,10 @@ impl Engine {
     /// Returns true if incarnation `id` is responsive. Ignores reports from another incarnation with the same name,
     /// because that incarnation is about to replace `id` and has no vote.
     fn is_responsive(&self, id: Incarnation) -> bool {
-        let speaks = |p: &PeerReport| {
-            p.is_reachable && p.self_description.as_ref().is_none_or(|(speaker, _)| *speaker == id)
-        };
         let member = self.raft.nodes.get(&id).filter(|m| !self.has_hung_disk(&m.name));
         let peer = member.and_then(|m| self.peers.get(&m.name));
         id == self.settings.my_incarnation
-            || (peer.is_some_and(speaks) && self.has_acknowledged_without_grace(id))
+            || (peer.is_some_and(|peer| reports_as(peer, id)) && self.has_acknowledged_without_grace(id))
     }
 
     /// Returns the membership change that the leader should now make automatically, if any.
@@ -371,11 +368,16 @@ impl Engine {
             return None;
         }
         let voters = self.raft.voters();
-        let fits = |(id, m): &(Incarnation, &MemberDescription)| {
-            let there = voters.contains(id) && m.name != self.settings.me;
-            there && self.is_present(&m.name) && !self.is_quarantined(&m.name) && !self.has_hung_disk(&m.name)
-        };
-        self.raft.members().find(fits).map(|(_, m)| m.name.clone())
+        self.raft
+            .members()
+            .find(|(id, m)| {
+                let there = voters.contains(id) && m.name != self.settings.me;
+                there
+                    && self.is_present(&m.name)
+                    && !self.is_quarantined(&m.name)
+                    && !self.has_hung_disk(&m.name)
+            })
+            .map(|(_, m)| m.name.clone())
     }
 
     /// Returns the learners that are stuck waiting for promotion, and a lower bound on how long they have waited. An
@@ -401,6 +403,10 @@ impl Engine {
             _ => None,
         }
     }
+}
+
+fn reports_as(peer: &PeerReport, id: Incarnation) -> bool {
+    peer.is_reachable && peer.self_description.as_ref().is_none_or(|(speaker, _)| *speaker == id)
 }
 
 /// The next step of a request to change the members.

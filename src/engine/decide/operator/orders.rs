@@ -141,7 +141,7 @@ impl Engine {
         standings: &MemberStandings,
         now: Time,
         request: &ControlRequest,
-        directive: &OperatorOrder,
+        order: &OperatorOrder,
     ) -> Result<(), RequestRefusal> {
         if self.raft.role != RaftRole::Leader {
             return Err(RequestRefusal::NotLeader);
@@ -153,7 +153,7 @@ impl Engine {
             return Err(RequestRefusal::TooManyOrders(PENDING_ORDERS_MAX));
         }
         let known = |name: &Name| self.raft.member(name).is_some();
-        match directive {
+        match order {
             OperatorOrder::Drain(name) if !known(name) => Err(RequestRefusal::UnknownMember(name.clone())),
             OperatorOrder::Drain(name) if self.ledger.owner() == Some(name) => {
                 self.transfer_target_among(facts, now, None, request).map(drop)
@@ -177,16 +177,16 @@ impl Engine {
         }
     }
 
-    /// Returns the switchover to start after `directive` has been applied. A switchover is needed only if this member
+    /// Returns the switchover to start after `order` has been applied. A switchover is needed only if this member
     /// is the owner and has just been drained.
     pub(crate) fn transfer_after_order(
         &self,
         now: StepTime,
         request: &ControlRequest,
-        directive: &OperatorOrder,
+        order: &OperatorOrder,
     ) -> Result<Option<ControlRequest>, RequestRefusal> {
         let me = &self.settings.me;
-        if !matches!(directive, OperatorOrder::Drain(name) if name == me) || !self.is_owner() {
+        if !matches!(order, OperatorOrder::Drain(name) if name == me) || !self.is_owner() {
             return Ok(None);
         }
         // Ignore a pause here, because `check_order` already checked for one when the order arrived.

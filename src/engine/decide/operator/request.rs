@@ -43,13 +43,13 @@ impl ControlRequest {
     /// Converts this request into the switchover that it requires. The request id is kept, so the caller receives the
     /// result of the switchover.
     pub(crate) fn as_transfer(&self, reason: SwitchoverReason) -> Self {
-        let what = RequestedAction::Transfer {
+        let action = RequestedAction::Transfer {
             to: None,
             reason,
             mode: TransferMode::Execute,
             initiator: MoveInitiator::Member,
         };
-        Self { action: what, ..*self }
+        Self { action, ..*self }
     }
 }
 

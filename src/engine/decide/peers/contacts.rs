@@ -45,7 +45,7 @@ pub struct ProbedPorts {
     pub open: PortSet,
     /// The ports that used to accept probes, but no longer do.
     pub closed: PortSet,
-    /// The ports that have never accepted a probe, although they are [expected](ProbePlan::expected_ports) to.
+    /// The ports that have never accepted a probe, although they are [expected](PortProbePlan::expected_ports) to.
     pub unanswered: PortSet,
 }
 
@@ -211,7 +211,7 @@ impl Engine {
 
     pub(crate) fn probe_plan(&self) -> PortProbePlan {
         let named_ports = &self.settings.reloadable.service_ports;
-        let probed = PortSet::from_iter(named_ports.iter().copied().take(PORTS_MAX));
+        let probed: PortSet = named_ports.iter().copied().take(PORTS_MAX).collect();
         let is_probing = self.settings.reloadable.on_unreachable != UnreachablePortPolicy::Off;
         let private_ips =
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));

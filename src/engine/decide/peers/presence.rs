@@ -57,20 +57,22 @@ impl Engine {
         }
         let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk_problem);
         let patience = absent_after(self.settings.election_max) + sync_allowance(disk);
-        // Suspend the timeout during a transfer. The leader sends no appends then, so there is nothing to acknowledge.
-        let is_recent =
-            |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
         match self.lease.last_acknowledged(id) {
-            Some(sent) => is_recent(sent),
+            Some(sent) => self.is_within_patience(sent, patience),
             // A new leader has no acknowledgements yet, so members get a grace period. There are two exceptions: a
             // previous leader that fell silent, and a member that ignored a transfer. Those two must acknowledge an
             // append even if they are sending reports, because a member may be able to send but not receive.
             None => {
                 let is_doubted = self.past_leaders.fell_silent(id, self.now)
                     || self.transfers.were_ignored_by(id, self.raft.term);
-                is_recent(self.lease.since()) && !is_doubted
+                self.is_within_patience(self.lease.since(), patience) && !is_doubted
             }
         }
+    }
+
+    fn is_within_patience(&self, at: Time, patience: Duration) -> bool {
+        // Suspend the timeout during a transfer. The leader sends no appends then, so there is nothing to acknowledge.
+        self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term)
     }
 
     /// Like `has_acknowledged`, but without a new leader's grace period. A membership change needs actual

@@ -53,12 +53,12 @@ impl FormerOwners {
     /// for moves made before this process started.
     pub(super) fn on_applied(&mut self, now: StepTime, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
-        for OwnershipLoss { member, epoch, was_planned, time_if_before_start: earlier } in self.losses(ledger)
-        {
+        for OwnershipLoss { member, epoch, was_planned, time_if_before_start } in self.losses(ledger) {
             if !in_ledger.insert(member) || self.get(member).is_some_and(|known| known.epoch == epoch) {
                 continue;
             }
-            let age = Duration::from_millis(earlier.map_or(0, |at| now.wall.0.saturating_sub(at.0)));
+            let age =
+                Duration::from_millis(time_if_before_start.map_or(0, |at| now.wall.0.saturating_sub(at.0)));
             let former = FormerOwner {
                 epoch,
                 was_planned,
@@ -79,24 +79,24 @@ impl FormerOwners {
         let mut losses = Vec::new();
         for moved in ledger.moves.iter().rev() {
             let was_planned = moved.kind == MoveKind::Switchover;
-            let earlier = is_earlier(moved.term).then_some(moved.at);
+            let time_if_before_start = is_earlier(moved.term).then_some(moved.at);
             losses.extend(moved.from.iter().map(|member| OwnershipLoss {
                 member,
                 epoch: moved.epoch,
                 was_planned,
-                time_if_before_start: earlier,
+                time_if_before_start,
             }));
         }
         if let Some((term, at)) = ledger.assignment.ended
             && !mutant::on(Mutant::ServeAfterZonal)
         {
             let epoch = Epoch(ledger.assignment.version);
-            let earlier = (is_earlier(term) && !self.was_zonal).then_some(at);
+            let time_if_before_start = (is_earlier(term) && !self.was_zonal).then_some(at);
             losses.extend(ledger.members.iter().map(|member| OwnershipLoss {
                 member,
                 epoch,
                 was_planned: true,
-                time_if_before_start: earlier,
+                time_if_before_start,
             }));
             losses.sort_by_key(|loss| std::cmp::Reverse(loss.epoch));
         }

@@ -194,30 +194,39 @@ impl RelayPlanner {
         wanted: impl Fn(&Self, &Name) -> RelayDirections,
     ) -> (RelayDirections, Vec<(Name, RelayDirections)>) {
         let mut stalled = BTreeMap::new();
-        let mut directions_for = |host: &Name| {
-            let mut directions = wanted(self, host);
-            directions.holders.retain(|holder| are_linked(s, host, holder));
-            // If a member of `holders` may be dead, try it last. A packet sent to a dead host never reaches the
-            // remaining members.
-            if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
-                directions.likely_holders.clone_from(&directions.holders);
-            }
-            directions
-                .likely_holders
-                .retain(|holder| directions.holders.contains(holder) && !self.view.may_be_lost(holder));
-            if directions.new_connections_to.as_ref().is_some_and(|target| target != host)
-                && self.is_stalled(s.me, host)
-            {
-                let can_serve = self.can_serve(s, host);
-                directions.new_connections_to.take_if(|_| can_serve);
-                stalled.insert(host.clone(), can_serve);
-            }
-            directions
-        };
-        let own = directions_for(s.me);
-        let others = self.directable_hosts(s).map(|host| (host.clone(), directions_for(host))).collect();
+        let own = self.feasible_directions(s, s.me, wanted(self, s.me), &mut stalled);
+        let others = self
+            .directable_hosts(s)
+            .map(|host| (host.clone(), self.feasible_directions(s, host, wanted(self, host), &mut stalled)))
+            .collect();
         self.stalled = stalled;
         (own, others)
+    }
+
+    fn feasible_directions(
+        &self,
+        s: &RelayInputs<'_>,
+        host: &Name,
+        mut directions: RelayDirections,
+        stalled: &mut BTreeMap<Name, bool>,
+    ) -> RelayDirections {
+        directions.holders.retain(|holder| are_linked(s, host, holder));
+        // If a member of `holders` may be dead, try it last. A packet sent to a dead host never reaches the
+        // remaining members.
+        if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
+            directions.likely_holders.clone_from(&directions.holders);
+        }
+        directions
+            .likely_holders
+            .retain(|holder| directions.holders.contains(holder) && !self.view.may_be_lost(holder));
+        if directions.new_connections_to.as_ref().is_some_and(|target| target != host)
+            && self.is_stalled(s.me, host)
+        {
+            let can_serve = self.can_serve(s, host);
+            directions.new_connections_to.take_if(|_| can_serve);
+            stalled.insert(host.clone(), can_serve);
+        }
+        directions
     }
 
     /// Returns true if the TCP handshakes that `host` forwards are failing to complete.
@@ -341,11 +350,14 @@ impl RelayPlanner {
 /// take exactly that path. Falls back to the report from `other` if the vipd on `host` is silent. Always returns true
 /// if either end is the local member, whose links are checked by its own probes.
 fn are_linked(s: &RelayInputs<'_>, host: &Name, other: &Name) -> bool {
-    let misses = |from: &Name, to: &Name| {
-        let report = s.peers.get(from).filter(|peer| peer.is_reachable).and_then(|peer| peer.relay.as_ref());
-        report.map(|report| report.unreached.contains(to))
-    };
-    host == s.me || other == s.me || misses(host, other).or(misses(other, host)) != Some(true)
+    host == s.me
+        || other == s.me
+        || reports_unreached(s, host, other).or(reports_unreached(s, other, host)) != Some(true)
+}
+
+fn reports_unreached(s: &RelayInputs<'_>, from: &Name, to: &Name) -> Option<bool> {
+    let report = s.peers.get(from).filter(|peer| peer.is_reachable).and_then(|peer| peer.relay.as_ref());
+    report.map(|report| report.unreached.contains(to))
 }
 
 /// Handling the inputs.

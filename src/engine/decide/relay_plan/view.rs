@@ -105,19 +105,15 @@ impl RelayView {
 }
 
 impl TunnelProbeResult {
-    /// Records that a probe was sent at time `asked`, and returns the updated results. `before` holds the previous
+    /// Records that a probe was sent at time `sent_at`, and returns the updated results. `before` holds the previous
     /// results. `answer` is the latest response that the kernel has received, with its arrival time.
-    pub fn after_probe(before: Option<Self>, asked: Time, answer: Option<(Time, ProbedHostState)>) -> Self {
-        let before = before.unwrap_or(Self { sent_at: asked, heard_at: asked, state: None, misses: 0 });
-        let (heard, state) = answer.map_or((before.heard_at, before.state), |(at, state)| (at, Some(state)));
-        let is_missed = |probe: Time| state.is_none() || probe.since(heard) >= PROBE_LATE;
+    pub fn after_probe(before: Option<Self>, sent_at: Time, answer: Option<(Time, ProbedHostState)>) -> Self {
+        let before = before.unwrap_or(Self { sent_at, heard_at: sent_at, state: None, misses: 0 });
+        let (heard_at, state) =
+            answer.map_or((before.heard_at, before.state), |(at, state)| (at, Some(state)));
+        let is_missed = |probe: Time| state.is_none() || probe.since(heard_at) >= PROBE_LATE;
         let earlier_misses = if is_missed(before.sent_at) { before.misses } else { 0 };
-        Self {
-            sent_at: asked,
-            heard_at: heard,
-            state,
-            misses: earlier_misses.saturating_add(is_missed(asked).into()),
-        }
+        Self { sent_at, heard_at, state, misses: earlier_misses.saturating_add(is_missed(sent_at).into()) }
     }
 
     pub(in crate::decide) fn silence(&self) -> Duration {

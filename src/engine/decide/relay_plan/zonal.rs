@@ -27,10 +27,9 @@ impl RelayPlanner {
             members.filter(|name| self.may_hold_connections(s, name)).cloned().collect();
         self.note_predecessors(s);
         let (own, others) = self.for_each_host(s, |relay, host| relay.zonal_directions(s, host, &holders));
-        let is_silent = |host: &Name| s.standings.get(host).is_some_and(|record| record.lost_since.is_some());
         // If a host's vipd is silent, its kernel gets directions from the leader. Without a leader it gets none.
         let is_led = s.claim.is_some() || (s.raft.role != RaftRole::Leader && s.raft.leader.is_some());
-        let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
+        let followed = others.iter().filter(|(host, _)| !is_vipd_silent(s, host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes =
             followed.filter_map(|(host, of)| Some((host.clone(), of.new_connections_to.clone()?))).collect();
@@ -42,27 +41,30 @@ impl RelayPlanner {
         // After a new claim, also send directions to each host that has no route table assigned. Its vipd may have been
         // silent under the previous owner, in which case its kernel may still be forwarding to that owner.
         let is_new_claim = s.claim.is_some() && s.claim != self.plan.claim;
-        let was_silent =
-            |host: &Name| is_silent(host) || (is_new_claim && !s.ledger.assignment.has_table(host));
-        let silent = others.iter().map(|(host, _)| host).chain([s.me]).filter(|host| was_silent(host));
+        let silent =
+            others.iter().map(|(host, _)| host).chain([s.me]).filter(|host| {
+                is_vipd_silent(s, host) || (is_new_claim && !s.ledger.assignment.has_table(host))
+            });
         self.last_silent.extend(silent.map(|host| (host.clone(), s.now)));
-        let is_directed =
-            |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
         let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others);
-        let (directed, released) = match s.claim {
-            Some(_) => hosts.partition(|(host, _)| is_directed(host)),
+        let (directed_hosts, released) = match s.claim {
+            Some(_) => hosts.partition(|(host, _)| {
+                self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host)
+            }),
             None => (Vec::new(), Vec::new()),
         };
-        // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
-        // be cut off and have an outdated plan.
-        let is_informed =
-            |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.is_reachable);
         RelayPlan {
             socket_action: self.zonal_socket_action(s, &own),
             directions: own,
             claim: s.claim,
-            directed_hosts: directed,
-            released_hosts: released.into_iter().map(|(host, _)| host).filter(is_informed).collect(),
+            directed_hosts,
+            // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
+            // be cut off and have an outdated plan.
+            released_hosts: released
+                .into_iter()
+                .map(|(host, _)| host)
+                .filter(|host| is_informed(s, host))
+                .collect(),
             outlasts_vipd: true,
         }
     }
@@ -134,28 +136,23 @@ impl RelayPlanner {
     ) -> Option<&'a Name> {
         let assignment = &s.ledger.assignment;
         // As a last resort, accept a member whose vipd is silent, because its HAProxy is probably still running.
-        let has_served = |name: &Name| {
-            s.peers.get(name).is_some_and(PeerReport::answers_clients) && !s.ledger.drained.contains(name)
-        };
-        let is_able = |name: &&Name| s.standings.of(name).is_assignable() || has_served(name);
-        let is_linked =
-            |name: &&Name| (*name == s.me || self.reaches(s.peers, name)) && are_linked(s, host, name);
-        let inherits = |name: &Name| {
-            let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
-            resources.any(|(resource, _)| s.ledger.assignee_of(resource) == Some(name))
-        };
+        let is_able = |name: &&Name| s.standings.of(name).is_assignable() || has_served(s, name);
         // Among members with the same `MemberStanding`, prefer the one that has taken over the routes of `host`, then any
         // member with routes. A member without routes comes last, because it may have lost them through a failure that
         // we have not seen yet.
-        let rank = |name: &&Name| {
-            (
-                s.standings.for_clients_of(host, name),
-                !inherits(name),
-                !assignment.has_member(name),
-                *name < host,
-            )
-        };
-        holders.iter().filter(|name| *name != host).filter(is_able).filter(is_linked).min_by_key(rank)
+        holders
+            .iter()
+            .filter(|name| *name != host)
+            .filter(is_able)
+            .filter(|name| (*name == s.me || self.reaches(s.peers, name)) && are_linked(s, host, name))
+            .min_by_key(|name| {
+                (
+                    s.standings.for_clients_of(host, name),
+                    !inherits_routes(s, name, host),
+                    !assignment.has_member(name),
+                    *name < host,
+                )
+            })
     }
 
     fn zonal_socket_action(&self, s: &RelayInputs<'_>, directions: &RelayDirections) -> SocketAction {
@@ -174,6 +171,23 @@ impl RelayPlanner {
         let (at, count) = self.view.connections?;
         (at >= self.unassigned_since?).then_some(count)
     }
+}
+
+fn inherits_routes(s: &RelayInputs<'_>, name: &Name, host: &Name) -> bool {
+    let mut resources = s.ledger.assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
+    resources.any(|(resource, _)| s.ledger.assignee_of(resource) == Some(name))
+}
+
+fn has_served(s: &RelayInputs<'_>, name: &Name) -> bool {
+    s.peers.get(name).is_some_and(PeerReport::answers_clients) && !s.ledger.drained.contains(name)
+}
+
+fn is_informed(s: &RelayInputs<'_>, host: &Name) -> bool {
+    host == s.me || s.peers.get(host).is_some_and(|peer| peer.is_reachable)
+}
+
+fn is_vipd_silent(s: &RelayInputs<'_>, host: &Name) -> bool {
+    s.standings.get(host).is_some_and(|record| record.lost_since.is_some())
 }
 
 /// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,

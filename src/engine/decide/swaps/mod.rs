@@ -101,10 +101,10 @@ impl RouteSwapTracker {
     /// intent. Comparing serial numbers is not enough: an abandoned intent with the same number but different routes
     /// may still be applied.
     pub(super) fn follow_ledger(&mut self, unsettled: &UnsettledRoutes) {
-        let is_applied = |intent: &mut SwapIntent| {
-            intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial))
-        };
-        if let Some(intent) = self.intent.take_if(is_applied) {
+        if let Some(intent) = self
+            .intent
+            .take_if(|intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial)))
+        {
             self.enqueue(intent.swaps);
         }
     }
@@ -248,21 +248,30 @@ impl RouteSwapTracker {
         now: Time,
         is_unreadable: impl Fn(&RouteKey) -> bool,
     ) -> impl Iterator<Item = &RouteKey> {
-        let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
-            // An Elastic IP never waits for routes, whose intents may follow each other for a long time.
-            let proposed = if route.is_elastic() {
-                record.proposed_at().unwrap_or(self.claimed_at)
-            } else {
-                self.proposed_at
-            };
-            let since = record.ended_at().unwrap_or_default().max(proposed);
-            // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
-            // the swap would displace another Elastic IP.
-            let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
-            let may_be_lost = record.needs_repeat(now) && is_unreadable(route);
-            has_waited && (record.progress() == Some(SwapProgress::NotAccepted) || may_be_lost)
+        self.unconfirmed()
+            .filter(move |(route, record)| self.is_swap_overdue(now, route, record, &is_unreadable))
+            .map(|(route, _)| route)
+    }
+
+    fn is_swap_overdue(
+        &self,
+        now: Time,
+        route: &RouteKey,
+        record: &RouteRecord,
+        is_unreadable: impl Fn(&RouteKey) -> bool,
+    ) -> bool {
+        // An Elastic IP never waits for routes, whose intents may follow each other for a long time.
+        let proposed = if route.is_elastic() {
+            record.proposed_at().unwrap_or(self.claimed_at)
+        } else {
+            self.proposed_at
         };
-        self.unconfirmed().filter(is_overdue).map(|(route, _)| route)
+        let since = record.ended_at().unwrap_or_default().max(proposed);
+        // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
+        // the swap would displace another Elastic IP.
+        let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
+        let may_be_lost = record.needs_repeat(now) && is_unreadable(route);
+        has_waited && (record.progress() == Some(SwapProgress::NotAccepted) || may_be_lost)
     }
 
     /// Whether an intent for `swap` may be proposed now.

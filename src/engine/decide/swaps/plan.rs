@@ -28,7 +28,21 @@ pub(crate) fn plan(
     create: bool,
     destination: impl Fn(&RouteKey) -> Option<RouteDestination>,
 ) -> Vec<(RouteKey, RouteFix)> {
-    let fix = |route: &RouteKey| match destination(route) {
+    routes(&observed.tables, vips, elastic_ips)
+        .map(|route| {
+            let fix = fix_for(observed, &route, destination(&route), create);
+            (route, fix)
+        })
+        .collect()
+}
+
+fn fix_for(
+    observed: &ObservedRoutes,
+    route: &RouteKey,
+    destination: Option<RouteDestination>,
+    create: bool,
+) -> RouteFix {
+    match destination {
         None => RouteFix::Undecided,
         Some(_) if observed.error_of(route).is_some() => RouteFix::Undecided,
         Some(destination) if observed.leads_to(route, &destination) => RouteFix::None,
@@ -36,12 +50,7 @@ pub(crate) fn plan(
         Some(destination) => {
             swap(Some(observed), route, destination, create).map_or(RouteFix::NeedsOperator, RouteFix::Swap)
         }
-    };
-    let with_fix = |route| {
-        let fix = fix(&route);
-        (route, fix)
-    };
-    routes(&observed.tables, vips, elastic_ips).map(with_fix).collect()
+    }
 }
 
 /// Every route, in the order in which they are swapped.

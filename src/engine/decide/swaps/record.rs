@@ -1,16 +1,20 @@
 //! The owner's record of one route, kept for the duration of a claim. It has four independent state machines:
 //!
 //! ```text
-//!   Call       None -- sent --> InFlight -- answered --> Ended -- sent --> InFlight ...
+//!   SwapCallState
+//!     None -- sent --> InFlight -- answered --> Ended -- sent --> InFlight ...
 //!
-//!   Progress   none -- has to move --> NotAccepted -- EC2 accepts --> Accepted -- read wrong --> Contradicted
-//!                ^---------------- read right ---------------------------'-----------------------------'
+//!   SwapProgress
+//!     none -- has to move --> NotAccepted -- EC2 accepts --> Accepted -- read wrong --> Contradicted
+//!       ^---------------- read right ---------------------------'-----------------------------'
 //!
-//!   Outcomes   Open -- answered --> Known -- in the ledger, or sent again --> Open
-//!                '---- no answer --> Unknown -- the call's signature has expired --> Open
+//!   CallOutcomeState
+//!     NothingToRecord -- answered --> Known -- in the ledger, or sent again --> NothingToRecord
+//!       '-------------- no answer --> Unknown -- the call's signature has expired --> NothingToRecord
 //!
-//!   Reads      NeverRight -- read right --> Right <--> Changed
-//!                ^------------------ reassigned -----------'
+//!   RouteReadState
+//!     NeverRight -- read right --> Right <--> Changed
+//!       ^------------------ reassigned -----------'
 //! ```
 
 use std::collections::VecDeque;
@@ -23,7 +27,7 @@ use vipd_model::{EniId, ObservedRoute, Time};
 /// number of changes is unlikely to be accidental (FAULTS 43).
 pub(crate) const CONTENTION_THRESHOLD: usize = 5;
 
-/// The maximum number of timestamps kept in `RouteRecord::changed`.
+/// The maximum number of timestamps kept in `RouteRecord::external_changes`.
 const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
@@ -152,7 +156,8 @@ impl RouteRecord {
     /// Called when the route is assigned to a new assignee, whose interface is `to`. The route normally needs a new swap.
     /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
     pub(crate) fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
-        (self.read_state, self.misplaced_at) = (RouteReadState::NeverRight, None);
+        self.read_state = RouteReadState::NeverRight;
+        self.misplaced_at = None;
         if self.call != SwapCallState::InFlight {
             self.call = SwapCallState::Ended(now);
         }
@@ -243,7 +248,8 @@ impl RouteRecord {
     }
 
     pub(crate) fn on_read_right(&mut self) {
-        (self.read_state, self.misplaced_at) = (RouteReadState::Right, None);
+        self.read_state = RouteReadState::Right;
+        self.misplaced_at = None;
         if let Some(written) = &mut self.last_write {
             written.previous_target = None;
         }
@@ -346,10 +352,10 @@ impl RouteRecord {
     /// Returns true if the latest swap pointed the route at `eni`, and EC2 accepted it so recently that reads may not
     /// show it yet.
     pub(crate) fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
-        let is_same = |written: &RouteWrite| {
-            written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
-        };
-        !self.is_in_flight() && self.last_write.as_ref().is_some_and(is_same)
+        !self.is_in_flight()
+            && self.last_write.as_ref().is_some_and(|written| {
+                written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
+            })
     }
 
     /// Returns true if `shown` is the target that the route had before the last call.

@@ -33,7 +33,8 @@ impl RefusedSwapTargets {
         };
         if may_be_the_target {
             let (count, last) = self.0.entry((resource, target)).or_default();
-            (*count, *last) = (count.saturating_add(1), now);
+            *count = count.saturating_add(1);
+            *last = now;
         }
     }
 
@@ -47,10 +48,14 @@ impl RefusedSwapTargets {
     }
 
     pub(crate) fn of(&self, now: Time, resource: &RouteResource) -> BTreeSet<Name> {
-        let counts = |(count, last): &(u32, Time)| {
-            *count >= REFUSALS_IN_A_ROW && now.since(*last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)
-        };
-        let refused = self.0.iter().filter(|((of, _), refusals)| of == resource && counts(refusals));
+        let refused = self
+            .0
+            .iter()
+            .filter(|((of, _), (count, last))| of == resource && is_refusal_in_force(now, *count, *last));
         refused.map(|((_, target), _)| target.clone()).collect()
     }
+}
+
+fn is_refusal_in_force(now: Time, count: u32, last: Time) -> bool {
+    count >= REFUSALS_IN_A_ROW && now.since(last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)
 }

@@ -20,18 +20,23 @@ impl Engine {
         {
             return;
         }
-        let may_stay = |shown: &ObservedRoute| match shown {
-            ObservedRoute::Active(Some(eni)) => {
-                self.member_behind(eni).is_some_and(|at| self.may_keep_elastic_ip(at))
-            }
-            _ => false,
-        };
-        o.swaps.reclaim(|route, shown| self.read_error_of(route).is_some() && !may_stay(shown));
+        o.swaps.reclaim(|route, shown| {
+            self.read_error_of(route).is_some() && !self.may_elastic_ip_stay_at(shown)
+        });
         let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
         let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
         let swaps = due.filter_map(|route| self.swap_to_assignee(route));
         let swaps = swaps.filter(|swap| o.swaps.may_propose(swap, now.time)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
+    }
+
+    fn may_elastic_ip_stay_at(&self, shown: &ObservedRoute) -> bool {
+        match shown {
+            ObservedRoute::Active(Some(eni)) => {
+                self.member_behind(eni).is_some_and(|at| self.may_keep_elastic_ip(at))
+            }
+            _ => false,
+        }
     }
 
     /// Proposes an intent: the log entry that announces `swaps`. It must be committed before the swaps are sent.

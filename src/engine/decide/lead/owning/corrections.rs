@@ -22,14 +22,11 @@ impl Engine {
         all_right: bool,
         out: &mut Vec<Effect>,
     ) {
-        let needs_swap = |(route, fix): &&(RouteKey, RouteFix)| match fix {
-            RouteFix::Swap(_) | RouteFix::Undecided => true,
-            RouteFix::None => {
-                o.swaps.record(route).outdates_read(asked) || o.swaps.distrusts_read_of(route, now.time)
-            }
-            RouteFix::NeedsOperator => false,
-        };
-        let open: BTreeSet<&RouteKey> = fixes.iter().filter(needs_swap).map(|(route, _)| route).collect();
+        let open: BTreeSet<&RouteKey> = fixes
+            .iter()
+            .filter(|(route, fix)| may_need_swap(o, route, fix, asked, now.time))
+            .map(|(route, _)| route)
+            .collect();
         o.swaps.close_all_except(&open);
         o.has_to_correct = o.swaps.is_busy() || !open.is_empty();
         o.in_sync = all_right && !o.has_to_correct;
@@ -159,5 +156,13 @@ impl Engine {
         });
         let remedy = format!("create it with {command}, or set aws.create_missing = true");
         ErrorExplanation::new(format!("the route is missing{why}"), remedy)
+    }
+}
+
+fn may_need_swap(o: &OwningStage, route: &RouteKey, fix: &RouteFix, asked: Time, now: Time) -> bool {
+    match fix {
+        RouteFix::Swap(_) | RouteFix::Undecided => true,
+        RouteFix::None => o.swaps.record(route).outdates_read(asked) || o.swaps.distrusts_read_of(route, now),
+        RouteFix::NeedsOperator => false,
     }
 }

@@ -264,29 +264,41 @@ impl Engine {
                 record.set_urgent(true);
             }
         }
-        (o.in_sync, o.has_to_correct) = (false, true);
+        o.in_sync = false;
+        o.has_to_correct = true;
         self.routes.restart_read(now);
     }
 
     /// Schedules a swap for the routes that the previous owner may have left on a member that fails or departs.
     fn reopen_inherited_moves(&self, facts: &PlacementFacts<'_>, o: &mut OwningStage) {
-        // A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
-        let should_leave = |resource: &RouteResource, holder: &Name, assignee: &Name| {
-            let is_kept = self.standings.get(holder).is_some_and(|record| {
-                (facts.is_paused() && record.stays_in_pause())
-                    || (matches!(resource, RouteResource::ElasticIp(_))
-                        && facts.keeps_elastic_ips(holder, record))
+        let doubtful =
+            o.inherited.take_doubtful(facts.now, &self.ledger.assignment, |resource, holder, assignee| {
+                self.should_leave_holder(facts, resource, holder, assignee)
             });
-            !is_kept && self.standings.should_yield(holder, assignee)
-        };
-        let doubtful = o.inherited.take_doubtful(facts.now, &self.ledger.assignment, should_leave);
         if doubtful.is_empty() {
             return;
         }
         for route in self.managed_routes().iter().filter(|route| doubtful.contains(&route.resource())) {
             if o.swaps.record_mut(route).reopen(o.since) {
-                (o.in_sync, o.has_to_correct) = (false, true);
+                o.in_sync = false;
+                o.has_to_correct = true;
             }
         }
+    }
+
+    /// A swap can reset connections, so it waits for the reads wherever the choice would leave the clients alone.
+    fn should_leave_holder(
+        &self,
+        facts: &PlacementFacts<'_>,
+        resource: &RouteResource,
+        holder: &Name,
+        assignee: &Name,
+    ) -> bool {
+        let is_kept = self.standings.get(holder).is_some_and(|record| {
+            (facts.is_paused() && record.stays_in_pause())
+                || (matches!(resource, RouteResource::ElasticIp(_))
+                    && facts.keeps_elastic_ips(holder, record))
+        });
+        !is_kept && self.standings.should_yield(holder, assignee)
     }
 }

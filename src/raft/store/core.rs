@@ -139,7 +139,7 @@ impl StoreCore {
             core.drop_log()?;
         }
         verify::contents(&core)?;
-        if fresh {
+        if is_fresh {
             core.update_head(|_| Ok(()))?;
         }
         Ok((core, mark))

@@ -259,7 +259,7 @@ fn ledger_apply_failover(bencher: Bencher<'_, '_>, tables: usize) {
         LedgerCommand::Outcome { epoch, serial: 0, settled: routes(tables) },
         LedgerCommand::Moved {
             epoch,
-            phases: vipd_engine::ledger::MovePhases::default(),
+            phases: vipd_engine::ledger::MovePhaseDurations::default(),
             total_us: 300_000,
             in_sync: true,
             request_ids: Vec::new(),

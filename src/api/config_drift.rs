@@ -22,7 +22,7 @@ const VALUE_MAX: usize = 100;
 
 /// The settings that must be equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SharedSetting {
+pub enum MustMatchSetting {
     Vips,
     ElasticIps,
     Routing,
@@ -35,7 +35,7 @@ pub enum SharedSetting {
 /// A configuration value that some members have and others lack.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SettingDifference {
-    pub what: SharedSetting,
+    pub what: MustMatchSetting,
     value: String,
     with: Vec<String>,
     without: Vec<String>,
@@ -48,21 +48,21 @@ impl fmt::Display for SettingDifference {
         let with = self.with.join(", ");
         let without = self.without.join(", ");
         match self.what {
-            SharedSetting::Vips => {
+            MustMatchSetting::Vips => {
                 write!(f, "{} is in vip.addresses of {with}, not of {without}", self.value)
             }
-            SharedSetting::ElasticIps => {
+            MustMatchSetting::ElasticIps => {
                 write!(f, "{} is in vip.elastic_ips of {with}, not of {without}", self.value)
             }
-            SharedSetting::Routing => write!(
+            MustMatchSetting::Routing => write!(
                 f,
                 "the members' vip.routing differs, so the routing stays as it is: {} on {with}",
                 self.value
             ),
-            SharedSetting::Tables => write!(f, "{} is in [aws] of {with}, not of {without}", self.value),
-            SharedSetting::Timings => write!(f, "the members' timings differ: {} on {with}", self.value),
-            SharedSetting::Policy => write!(f, "the members' [policy] differs: {} on {with}", self.value),
-            SharedSetting::Health => {
+            MustMatchSetting::Tables => write!(f, "{} is in [aws] of {with}, not of {without}", self.value),
+            MustMatchSetting::Timings => write!(f, "the members' timings differ: {} on {with}", self.value),
+            MustMatchSetting::Policy => write!(f, "the members' [policy] differs: {} on {with}", self.value),
+            MustMatchSetting::Health => {
                 write!(f, "the members' [health] differs: {} on {with}, not on {without}", self.value)
             }
         }?;
@@ -77,13 +77,13 @@ impl SettingDifference {
             _ if is_set_up_by_init => {
                 "write the wanted value into group.toml, then run vipctl init and apply.sh"
             }
-            SharedSetting::Tables
-            | SharedSetting::Routing
-            | SharedSetting::Policy
-            | SharedSetting::Health => {
+            MustMatchSetting::Tables
+            | MustMatchSetting::Routing
+            | MustMatchSetting::Policy
+            | MustMatchSetting::Health => {
                 "make it the same in every vipd.toml, then systemctl reload vipd there"
             }
-            SharedSetting::Vips | SharedSetting::ElasticIps | SharedSetting::Timings => {
+            MustMatchSetting::Vips | MustMatchSetting::ElasticIps | MustMatchSetting::Timings => {
                 "make it the same in every vipd.toml, then systemctl restart vipd there, the owner last"
             }
         }
@@ -97,16 +97,16 @@ pub fn differences(members: &[proto::Member]) -> Vec<SettingDifference> {
         members.iter().filter(|m| !m.configured_vips.is_empty() || m.routing.is_some()).collect();
     let timings = |m: &proto::Member| vec![m.timings.clone()];
     let complete: Vec<_> = reported.iter().copied().filter(|m| !m.settings_cut).collect();
-    let mut all = of(SharedSetting::Vips, &complete, |m| m.configured_vips.clone());
-    all.extend(of(SharedSetting::Tables, &complete, |m| {
+    let mut all = of(MustMatchSetting::Vips, &complete, |m| m.configured_vips.clone());
+    all.extend(of(MustMatchSetting::Tables, &complete, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
     // A witness needs neither `vip.elastic_ips` nor `vip.routing`.
     let serving: Vec<_> = reported.iter().copied().filter(|m| !m.witness).collect();
-    all.extend(of(SharedSetting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
-    all.extend(of(SharedSetting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
-    all.extend(of(SharedSetting::Timings, &reported, timings));
-    all.extend(of(SharedSetting::Policy, &reported, |m| policy(m).collect()));
+    all.extend(of(MustMatchSetting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
+    all.extend(of(MustMatchSetting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
+    all.extend(of(MustMatchSetting::Timings, &reported, timings));
+    all.extend(of(MustMatchSetting::Policy, &reported, |m| policy(m).collect()));
     all
 }
 
@@ -114,7 +114,7 @@ pub fn differences(members: &[proto::Member]) -> Vec<SettingDifference> {
 pub fn health_differences(members: &[proto::Member]) -> Vec<SettingDifference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.witness && !m.settings_cut && !m.configured_health.is_empty()).collect();
-    of(SharedSetting::Health, &reported, |m| m.configured_health.clone())
+    of(MustMatchSetting::Health, &reported, |m| m.configured_health.clone())
 }
 
 /// Warns if the members trust different CAs. That is normal only while a CA is being replaced.
@@ -188,7 +188,7 @@ fn policy(m: &proto::Member) -> impl Iterator<Item = String> {
 }
 
 fn of(
-    what: SharedSetting,
+    what: MustMatchSetting,
     members: &[&proto::Member],
     values: impl Fn(&proto::Member) -> Vec<String>,
 ) -> Vec<SettingDifference> {

@@ -7,7 +7,7 @@ use strum::VariantArray as _;
 
 use crate::proto::{self, Problem};
 use crate::words::words;
-use vipd_model::route::ErrorExplanation;
+use vipd_model::route::CloudErrorExplanation;
 
 words! {
     /// The kinds of problem, in the order in which `status` lists them. Current outages come first, followed by risks
@@ -157,7 +157,7 @@ impl Problem {
     }
 
     /// Sets the problem's cause and reason from `error`. If `error` has a remedy, that replaces the problem's.
-    pub fn because_of(self, error: &ErrorExplanation) -> Self {
+    pub fn because_of(self, error: &CloudErrorExplanation) -> Self {
         let cause = quote(&error.cause);
         if error.remedy.is_empty() {
             // A long report has only the whole text, whose advice is at the end.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::words::HealthState;
 use crate::proto;
 use vipd_model::{
-    DeclaredService, DeclaredServicePart, DiskMeasurements, Health, PartFault, ServicePart, ServicePartState,
+    DeclaredService, DeclaredServicePart, DiskMeasurements, Health, ServicePart, ServicePartFault,
+    ServicePartState,
 };
 
 /// How many declared ports get an entry of their own. An entry takes six times the space of a number.
@@ -14,8 +15,8 @@ const PORT_ENTRIES_MAX: usize = 64;
 
 const BACKEND: &str = "backend";
 
-const EMPTY: ServicePartState = ServicePartState::Lacking(PartFault::Empty);
-const MISSING: ServicePartState = ServicePartState::Lacking(PartFault::Missing);
+const EMPTY: ServicePartState = ServicePartState::Lacking(ServicePartFault::Empty);
+const MISSING: ServicePartState = ServicePartState::Lacking(ServicePartFault::Missing);
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -139,7 +140,7 @@ mod tests {
     fn a_thousand_ports_fit_into_a_report() {
         let port = |port: u16| {
             let state = if port == 999 {
-                ServicePartState::Lacking(PartFault::Unbound)
+                ServicePartState::Lacking(ServicePartFault::Unbound)
             } else {
                 ServicePartState::Served
             };

@@ -26,31 +26,32 @@ const SHORT_MAX_BYTES: usize = 64 * 1024;
 const FIELDS_MAX: usize = 6 * MAX_ENTRIES;
 
 /// Lists the nested messages whose fields also count towards the limit. Each pair holds the field number of a nested
-/// message and its `MessageShape`.
-struct MessageShape(&'static [(u32, MessageShape)]);
+/// message and its `NestedMessageFields`.
+struct NestedMessageFields(&'static [(u32, NestedMessageFields)]);
 
-const MEMBERSHIP: MessageShape = FLAT;
-const ENTRY: MessageShape = MessageShape(&[(4, MEMBERSHIP)]);
-const APPEND: MessageShape = MessageShape(&[(4, ENTRY)]);
-const SNAPSHOT: MessageShape = MessageShape(&[(5, MEMBERSHIP)]);
+const MEMBERSHIP: NestedMessageFields = FLAT;
+const ENTRY: NestedMessageFields = NestedMessageFields(&[(4, MEMBERSHIP)]);
+const APPEND: NestedMessageFields = NestedMessageFields(&[(4, ENTRY)]);
+const SNAPSHOT: NestedMessageFields = NestedMessageFields(&[(5, MEMBERSHIP)]);
 
 /// The shape of the leader's response to a delegated operator request. Every nested list counts towards the field
 /// limit. Lists occur in the status (members, routes, last move, problems), and in the transfer, orders, findings,
 /// revocation list, timeline and members responses.
-const ANSWER: MessageShape = MessageShape(&[
-    (1, MessageShape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
-    (2, MessageShape(&[(1, FLAT)])),
-    (4, MessageShape(&[(4, FLAT)])),
-    (20, MessageShape(&[(3, FLAT)])),
+const ANSWER: NestedMessageFields = NestedMessageFields(&[
+    (1, NestedMessageFields(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
+    (2, NestedMessageFields(&[(1, FLAT)])),
+    (4, NestedMessageFields(&[(4, FLAT)])),
+    (20, NestedMessageFields(&[(3, FLAT)])),
     (22, FLAT),
     (24, FLAT),
-    (40, MessageShape(&[(1, MEMBER), (4, FLAT)])),
+    (40, NestedMessageFields(&[(1, MEMBER), (4, FLAT)])),
 ]);
-const MEMBER: MessageShape = MessageShape(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
-const FLAT: MessageShape = MessageShape(&[]);
+const MEMBER: NestedMessageFields =
+    NestedMessageFields(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
+const FLAT: NestedMessageFields = NestedMessageFields(&[]);
 
 /// Subtracts the number of fields in a message from the budget `left`. Returns false if the budget is exceeded.
-fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &MessageShape) -> Result<bool, DecodeError> {
+fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &NestedMessageFields) -> Result<bool, DecodeError> {
     while bytes.has_remaining() {
         let Some(less) = left.checked_sub(1) else { return Ok(false) };
         *left = less;
@@ -236,7 +237,7 @@ mod tests {
         }
 
         /// Asserts that `shape` names exactly those fields of the message `name` that contain a list at any depth.
-        fn assert_shape_matches(&self, name: &str, shape: &MessageShape) {
+        fn assert_shape_matches(&self, name: &str, shape: &NestedMessageFields) {
             let fields = &self.0[name].field;
             for field in fields {
                 let inner = shape.0.iter().find(|(tag, _)| i32::try_from(*tag) == Ok(field.number()));

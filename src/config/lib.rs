@@ -58,7 +58,7 @@ pub const MAX_CHECKS: usize = 16;
 pub const CHECK_USER: &str = "vipd-check";
 
 /// The settings that come from environment variables.
-struct EnvironmentSettings {
+struct DaemonEnvVars {
     /// The value of `VIPD_MEMBER`. An empty value is treated as unset.
     member: Option<String>,
     /// The default directories for the data (`state`) and for the admin socket (`runtime`).
@@ -66,13 +66,13 @@ struct EnvironmentSettings {
     runtime: PathBuf,
 }
 
-impl Default for EnvironmentSettings {
+impl Default for DaemonEnvVars {
     fn default() -> Self {
         Self { member: None, state: "/var/lib/vipd".into(), runtime: "/run/vipd".into() }
     }
 }
 
-impl EnvironmentSettings {
+impl DaemonEnvVars {
     fn read() -> Self {
         let usual = Self::default();
         // Convert lossily, so that a value that is not Unicode is refused later as an invalid name.
@@ -176,8 +176,7 @@ impl Config {
             std::io::ErrorKind::FileTooLarge => ConfigError::TooLong { origin: path.display().to_string() },
             _ => ConfigError::Unreadable { path: path.to_path_buf(), source },
         })?;
-        let mut config =
-            Self::parse_for(&text, &path.display().to_string(), EnvironmentSettings::read(), host)?;
+        let mut config = Self::parse_for(&text, &path.display().to_string(), DaemonEnvVars::read(), host)?;
         // An adopted host keeps its own file, so only the record of `vipctl install` shows that it gets bundles.
         config.is_set_up_by_init |= path.with_extension("toml.installed").exists();
         Ok(config)
@@ -191,19 +190,19 @@ impl Config {
     /// Parsing stops at the first syntax error, unknown key or wrong type, and reports only that error. If the file
     /// parses, all validation errors are reported in file order, each with its line, column, cause and suggested fix.
     pub fn parse(text: &[u8], origin: &str, env_member: Option<String>) -> Result<Self, ConfigError> {
-        let environment = EnvironmentSettings { member: env_member, ..EnvironmentSettings::default() };
+        let environment = DaemonEnvVars { member: env_member, ..DaemonEnvVars::default() };
         Self::parse_for(text, origin, environment, ConfigTargetHost::This)
     }
 
     /// Like [`parse`](Self::parse), but does not check the TLS files, because they are on another host.
     pub fn parse_for_another_host(text: &[u8], origin: &str) -> Result<Self, ConfigError> {
-        Self::parse_for(text, origin, EnvironmentSettings::default(), ConfigTargetHost::Another)
+        Self::parse_for(text, origin, DaemonEnvVars::default(), ConfigTargetHost::Another)
     }
 
     fn parse_for(
         text: &[u8],
         origin: &str,
-        environment: EnvironmentSettings,
+        environment: DaemonEnvVars,
         host: ConfigTargetHost,
     ) -> Result<Self, ConfigError> {
         let text = report::decode(text, origin)?;

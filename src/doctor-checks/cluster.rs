@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{DoctorFinding, FindingLevel};
 use super::problems;
-use vipd_api::config_drift::{SharedSetting, differences, health_differences};
+use vipd_api::config_drift::{MustMatchSetting, differences, health_differences};
 use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto;
 use vipd_api::relay;
@@ -238,19 +238,19 @@ fn settings(status: &proto::Status) -> Vec<DoctorFinding> {
         .chain(health_differences(&status.members))
         .map(|d| {
             let (level, why) = match d.what {
-                SharedSetting::Routing => {
+                MustMatchSetting::Routing => {
                     (FindingLevel::Warn, "the routing changes only when every member asks for it")
                 }
-                SharedSetting::Vips | SharedSetting::ElasticIps | SharedSetting::Tables => {
+                MustMatchSetting::Vips | MustMatchSetting::ElasticIps | MustMatchSetting::Tables => {
                     (FindingLevel::Fail, "after a move some VIP or table would be left where it was")
                 }
-                SharedSetting::Timings => {
+                MustMatchSetting::Timings => {
                     (FindingLevel::Warn, "the shortest lease counts; a failover takes as long as the longest")
                 }
-                SharedSetting::Health => {
+                MustMatchSetting::Health => {
                     (FindingLevel::Warn, "the VIP may move to a member that does not notice the same fault")
                 }
-                SharedSetting::Policy => {
+                MustMatchSetting::Policy => {
                     (FindingLevel::Warn, "the owner's counts: a move changes what the cluster does")
                 }
             };

@@ -56,7 +56,7 @@ pub fn bind_for_ports(
     let knows_all_binds = unread.is_empty() && !config.has_unknown_binds;
     let mut findings = Vec::new();
     for &vip in vips {
-        let listeners = VipListeners::new(vip, vips, config.service_binds(service_ports), network);
+        let listeners = VipBindsAndSockets::new(vip, vips, config.service_binds(service_ports), network);
         let is_refused = listeners.is_refused(service_ports, knows_all_binds);
         let nonlocal_bind = binds_foreign_addresses(root, vip);
         let found = listeners.judge(nonlocal_bind, service_ports, is_refused, knows_all_binds);
@@ -73,8 +73,9 @@ pub fn service_ports(
 ) -> Vec<proto::ServicePort> {
     let files = files::read(root);
     let undeclared = BTreeSet::new();
-    let ports =
-        |vip: &Vip| VipListeners::new(*vip, vips, files.config.service_binds(&undeclared), network).ports();
+    let ports = |vip: &Vip| {
+        VipBindsAndSockets::new(*vip, vips, files.config.service_binds(&undeclared), network).ports()
+    };
     vips.iter().flat_map(ports).collect()
 }
 
@@ -122,7 +123,7 @@ pub fn unlisted(error: &io::Error) -> DoctorFinding {
 }
 
 /// The `bind` lines and sockets that matter to one VIP.
-struct VipListeners<'a> {
+struct VipBindsAndSockets<'a> {
     vip: Vip,
     network: &'a HostNetworkSnapshot,
     /// The `bind` lines that are meant for this VIP's clients.
@@ -131,7 +132,7 @@ struct VipListeners<'a> {
     answered: BTreeSet<u16>,
 }
 
-impl<'a> VipListeners<'a> {
+impl<'a> VipBindsAndSockets<'a> {
     fn new(
         vip: Vip,
         vips: &[Vip],

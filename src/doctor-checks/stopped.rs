@@ -11,7 +11,7 @@ use vipd_api::proto;
 use vipd_config::{Config, ConfigError};
 use vipd_net::survey::{self, HostNetworkSnapshot};
 use vipd_runtime::clock;
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 const CHECK: &str = "vipd";
 
@@ -73,7 +73,7 @@ fn refused(path: &Path, error: &ConfigError) -> DoctorFinding {
 }
 
 fn credentials(config: &Config) -> Option<DoctorFinding> {
-    let error = ClusterTransport::of_member(config).err()?;
+    let error = TransportSecurity::of_member(config).err()?;
     Some(DoctorFinding::new(FindingLevel::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
 }
 

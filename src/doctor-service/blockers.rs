@@ -39,12 +39,12 @@ const BIND_REMEDY: &str =
 
 /// The checks whose blockers are replaced together.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum BlockerSource {
+pub(super) enum BlockingCheckGroup {
     Bind,
     Ec2,
 }
 
-impl BlockerSource {
+impl BlockingCheckGroup {
     fn of(blocker: &Blocker) -> Self {
         if blocker.check == haproxy::CHECK { Self::Bind } else { Self::Ec2 }
     }
@@ -67,12 +67,12 @@ impl Doctor {
         loop {
             let seen = state(&health.borrow_and_update());
             self.check_binds(handler).await;
-            let is_blocked = BlockerSource::Bind.have_failed(&blockers.borrow_and_update());
+            let is_blocked = BlockingCheckGroup::Bind.have_failed(&blockers.borrow_and_update());
             let pause = if is_blocked { BLOCKED_BIND_INTERVAL } else { BIND_INTERVAL };
             tokio::select! {
                 biased;
                 () = until(&mut health, Some(pause), |checkup| state(checkup) != seen) => {}
-                () = until(&mut blockers, None, |all| BlockerSource::Bind.have_failed(all) != is_blocked) => {}
+                () = until(&mut blockers, None, |all| BlockingCheckGroup::Bind.have_failed(all) != is_blocked) => {}
             }
         }
     }
@@ -90,7 +90,7 @@ impl Doctor {
         let check =
             move || haproxy::bind_for_ports(&root, &network, &addresses, &config.health.service_ports);
         let findings = tokio::task::spawn_blocking(check).await;
-        self.set_blockers(BlockerSource::Bind, &findings.unwrap_or_default());
+        self.set_blockers(BlockingCheckGroup::Bind, &findings.unwrap_or_default());
     }
 
     async fn watch_ec2(&self) {
@@ -99,7 +99,7 @@ impl Doctor {
         loop {
             let pause =
                 ec2_interval(&self.config(), is_denied).map(|all| all.saturating_sub(BLOCKED_EC2_INTERVAL));
-            until(&mut blockers, pause, |all| BlockerSource::Ec2.have_failed(all)).await;
+            until(&mut blockers, pause, |all| BlockingCheckGroup::Ec2.have_failed(all)).await;
             tokio::time::sleep(BLOCKED_EC2_INTERVAL).await;
             let Some(place) = self.ec2_context.get() else { continue };
             let (seen, _) = self.judge_ec2(place, self.look_at_interfaces(place)).await;
@@ -108,16 +108,16 @@ impl Doctor {
     }
 
     /// Replaces the blockers of `checks` with those among `findings`.
-    pub(super) fn set_blockers(&self, checks: BlockerSource, findings: &[DoctorFinding]) {
+    pub(super) fn set_blockers(&self, checks: BlockingCheckGroup, findings: &[DoctorFinding]) {
         let config = self.config();
         // An HAProxy that is down has no sockets, and `status` reports it anyway. `health.haproxy_serving = false` is for
         // hosts on which NAT takes the clients to the address that HAProxy binds.
-        let is_news = checks == BlockerSource::Ec2
+        let is_news = checks == BlockingCheckGroup::Ec2
             || (config.health.haproxy_serving && may_listen(&self.health.borrow()));
         let vips = &config.vip.addresses;
         self.blockers.send_if_modified(|blockers| {
             let mut next: Vec<_> =
-                blockers.iter().filter(|old| BlockerSource::of(old) != checks).cloned().collect();
+                blockers.iter().filter(|old| BlockingCheckGroup::of(old) != checks).cloned().collect();
             if is_news {
                 next.extend(findings.iter().filter_map(|finding| blocker(finding, vips)).take(BLOCKERS_MAX));
             }

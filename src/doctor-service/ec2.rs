@@ -13,7 +13,7 @@ use vipd_cloud_traits::inspect::{
 use vipd_config::{Config, SourceDestCheck};
 use vipd_doctor_checks::finding::{BlockedClients, DoctorFinding, FindingLevel};
 use vipd_model::route::CloudError;
-use vipd_model::route::{ErrorExplanation, ROUTES_MAX, UnmanagedRoute, create_command};
+use vipd_model::route::{CloudErrorExplanation, ROUTES_MAX, UnmanagedRoute, create_command};
 use vipd_model::{EniId, RouteResource, RouteTableId, Vip};
 use vipd_node::rpc::status::unmanaged;
 
@@ -500,7 +500,7 @@ fn clock(seen: &Ec2SetupObservation) -> DoctorFinding {
 
 /// Builds the problem to report when EC2 denies `action`. `on` names the affected resources. The suggested fix depends
 /// on `error`.
-fn denial(action: &str, on: impl std::fmt::Display, error: &ErrorExplanation) -> proto::Problem {
+fn denial(action: &str, on: impl std::fmt::Display, error: &CloudErrorExplanation) -> proto::Problem {
     proto::Problem::new(ProblemKind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
         .with_remedy("vipctl iam-policy prints all that the role needs")
         .because_of(error)

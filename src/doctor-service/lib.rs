@@ -2,7 +2,7 @@
 //! failover.
 //!
 //! ```text
-//!   vipctl doctor --> AdminHandler --MemberExaminer--> Doctor --> host, agents, haproxy   files below a root directory
+//!   vipctl doctor --> AdminHandler --MemberDoctor--> Doctor --> host, agents, haproxy   files below a root directory
 //!                          |                                  --> ec2                     CloudInspector, with DryRuns
 //!                          |                                  --> elastic                 CloudInspector
 //!                          |                                  --> cluster                 the problems of `status`
@@ -32,7 +32,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::blockers::BlockerSource;
+use self::blockers::BlockingCheckGroup;
 use vipd_api::problem::ProblemKind;
 use vipd_api::proto;
 use vipd_api::report;
@@ -44,10 +44,10 @@ use vipd_doctor_checks::finding::{DoctorFinding, FindingLevel};
 use vipd_doctor_checks::host::FilesystemRoot;
 use vipd_doctor_checks::{address, cluster, disk, health, host, of_the_host, own_ports, service_ports};
 use vipd_engine::decide::Event;
-use vipd_model::route::{CloudError, Ec2RequestStamp, RouteSwap, SwapAction};
+use vipd_model::route::{CloudError, Ec2RequestStamp, RouteSwap, RouteSwapAction};
 use vipd_model::{ClusterId, EniId, HealthSummary, RouteKey, RouteResource, RouteTableId, Time, Vip, millis};
 use vipd_net::survey::{self, HostNetworkSnapshot};
-use vipd_node::rpc::admin_handler::{HaproxyFilesError, MemberExaminer};
+use vipd_node::rpc::admin_handler::{HaproxyFilesError, MemberDoctor};
 use vipd_runtime::clock;
 
 /// The maximum number of tables that one examination checks with a DryRun. The limit leaves about half of EC2's burst
@@ -110,7 +110,7 @@ const ALONE: &str = "alone";
 
 /// The results of the DryRuns that only `vipctl doctor` sends. The engine does not check these permissions.
 #[derive(Default)]
-struct DryRunResults {
+struct DoctorDryRunResults {
     /// The result of CreateRoute for each table.
     created: Vec<(RouteTableId, Result<(), CloudError>)>,
     /// The result of ModifyNetworkInterfaceAttribute. Set only if vipd is configured to turn the source/dest check off.
@@ -204,7 +204,7 @@ impl Doctor {
         let are_elastic_ips_read =
             of_elastic_ips.is_none_or(|seen| seen.elastic_ips.is_ok() && seen.default_route.is_ok());
         if matches!(seen.interface, Some(Ok(_))) && are_elastic_ips_read {
-            self.set_blockers(BlockerSource::Ec2, &findings);
+            self.set_blockers(BlockingCheckGroup::Ec2, &findings);
         }
         (seen, findings)
     }
@@ -267,8 +267,8 @@ impl Doctor {
         status: &proto::Status,
         me: &mut proto::Member,
         resources: &[RouteResource],
-    ) -> DryRunResults {
-        let mut results = DryRunResults::default();
+    ) -> DoctorDryRunResults {
+        let mut results = DoctorDryRunResults::default();
         let Some(eni) = &place.eni else { return results };
         if !self.may_dry_run(status) {
             return results;
@@ -291,7 +291,7 @@ impl Doctor {
         results.fix = fix;
         for (swap, result) in asked {
             let table = swap.route.resource();
-            if let (SwapAction::Create, RouteResource::Table(table)) = (swap.action, &table) {
+            if let (RouteSwapAction::Create, RouteResource::Table(table)) = (swap.action, &table) {
                 results.created.push((table.clone(), result));
                 continue;
             }
@@ -344,7 +344,7 @@ impl Doctor {
             let mut all =
                 of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules, private_ips)
                     .await;
-            self.set_blockers(BlockerSource::Bind, &all);
+            self.set_blockers(BlockingCheckGroup::Bind, &all);
             all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
             let why = "vipd would not move the clients before AWS stops this host";
             all.extend(
@@ -453,8 +453,10 @@ fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &RouteResou
     let swap = |route, action| RouteSwap { route, eni: eni.clone(), action };
     match resource {
         RouteResource::Table(table) => {
-            let actions =
-                [Some(SwapAction::Replace), config.aws.create_missing.then_some(SwapAction::Create)];
+            let actions = [
+                Some(RouteSwapAction::Replace),
+                config.aws.create_missing.then_some(RouteSwapAction::Create),
+            ];
             let route =
                 config.vip.addresses.first().map(|vip| RouteKey::Overlay { table: table.clone(), vip: *vip });
             actions.into_iter().filter_map(|action| Some(swap(route.clone()?, action?))).collect()
@@ -462,7 +464,8 @@ fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &RouteResou
         RouteResource::ElasticIp(allocation) => {
             let own = config.vip.elastic_ips.iter().zip(&me.private_ips).filter(|(id, _)| *id == allocation);
             let route = || RouteKey::Elastic { allocation: allocation.clone() };
-            own.filter_map(|(_, ip)| Some(swap(route(), SwapAction::Associate(ip.parse().ok()?)))).collect()
+            own.filter_map(|(_, ip)| Some(swap(route(), RouteSwapAction::Associate(ip.parse().ok()?))))
+                .collect()
         }
     }
 }
@@ -477,7 +480,7 @@ fn right(table: &RouteResource, result: &Result<(), CloudError>) -> Option<proto
     Some(proto::Right::new(table, denied.as_ref(), 0))
 }
 
-impl MemberExaminer for Doctor {
+impl MemberDoctor for Doctor {
     fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies> {
         Box::pin(async move {
             let all = self.policies(status).await;

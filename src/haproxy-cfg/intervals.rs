@@ -12,7 +12,7 @@ use vipd_model::{BackendCheckIntervals, BackendMap, TRACKING_DEPTH};
 const SPREAD_MIN: Duration = Duration::from_secs(1);
 
 /// The longest time among a backend's active servers, and among its backups. `None` if it has no such server.
-type ActiveAndBackupTimes = [Option<MaybeKnown<Duration>>; 2];
+type LongestServerCheckTimes = [Option<MaybeKnown<Duration>>; 2];
 
 impl ParsedHaproxyCfg {
     /// Leaves out a backend without a `server` line, because its servers may be added at run time.
@@ -98,7 +98,7 @@ struct LongestIntervalFinder<'a, F> {
     config: &'a ParsedHaproxyCfg,
     time_of: F,
     /// The results for the backends of which a server is tracked.
-    tracked: BTreeMap<&'a str, ActiveAndBackupTimes>,
+    tracked: BTreeMap<&'a str, LongestServerCheckTimes>,
 }
 
 impl<'a, F: Fn(&BackendServerOptions) -> MaybeKnown<Duration>> LongestIntervalFinder<'a, F> {
@@ -121,8 +121,8 @@ impl<'a, F: Fn(&BackendServerOptions) -> MaybeKnown<Duration>> LongestIntervalFi
         longest
     }
 
-    fn by_role(&self, name: &str, backend: &ProxySection) -> ActiveAndBackupTimes {
-        let [mut active, mut backups]: ActiveAndBackupTimes = [None, None];
+    fn by_role(&self, name: &str, backend: &ProxySection) -> LongestServerCheckTimes {
+        let [mut active, mut backups]: LongestServerCheckTimes = [None, None];
         for server in &backend.servers {
             let Some(is_backup) = server.is_backup else { return [Some(None); 2] };
             let time = longer((self.time_of)(server), self.of_tracked(name, server));
@@ -144,7 +144,7 @@ impl<'a, F: Fn(&BackendServerOptions) -> MaybeKnown<Duration>> LongestIntervalFi
 
     fn table(
         &self,
-        pick: impl Fn(ActiveAndBackupTimes) -> Option<MaybeKnown<Duration>>,
+        pick: impl Fn(LongestServerCheckTimes) -> Option<MaybeKnown<Duration>>,
     ) -> Arc<BackendMap<Duration>> {
         Arc::new(
             self.config.backends.filter_map(|name, backend| pick(self.by_role(name, backend.as_ref()?))?),

@@ -29,7 +29,7 @@ pub(crate) struct HaproxyCfgParser {
     /// How many `.if` blocks enclose the line.
     depth: usize,
     /// Those of the blocks that have begun inside the current section.
-    blocks: Vec<ConditionalBlock>,
+    blocks: Vec<CfgIfBlock>,
     /// The branch with the current section's header has ended, so the next line may belong to another section.
     is_section_in_doubt: bool,
     has_stray_line: bool,
@@ -39,14 +39,14 @@ pub(crate) struct HaproxyCfgParser {
 }
 
 /// A `.if` block, with the settings of the current section.
-struct ConditionalBlock {
+struct CfgIfBlock {
     before: ProxySectionSettings,
     /// What holds after each of the branches that have ended.
     after: Option<ProxySectionSettings>,
     has_else: bool,
 }
 
-impl ConditionalBlock {
+impl CfgIfBlock {
     fn end_branch(&mut self, settings: &ProxySectionSettings) -> &ProxySectionSettings {
         self.after.insert(settings.either(self.after.as_ref().unwrap_or(settings)))
     }
@@ -86,7 +86,7 @@ impl HaproxyCfgParser {
             [] | [".diag" | ".notice" | ".warning" | ".alert", ..] => {}
             [".if", ..] => {
                 self.depth += 1;
-                self.blocks.push(ConditionalBlock {
+                self.blocks.push(CfgIfBlock {
                     before: self.section.proxy.settings.clone(),
                     after: None,
                     has_else: false,

@@ -25,14 +25,14 @@ pub enum FallbackTarget {
 
 /// What an ACL tests.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum AclTest {
+pub(crate) enum AclCriterion {
     /// Whether a backend's servers are up, by `nbsrv` or `srv_is_up`.
     Servers { backend: String, holds_for_none: bool },
     /// One exact path, as for a page of health.
     Path,
 }
 
-impl AclTest {
+impl AclCriterion {
     /// Returns `None` for any other test. `section` is the backend of a test that names none.
     pub(crate) fn parse(words: &[&str], section: &str) -> Option<Self> {
         let (fetch, patterns) = words.split_first()?;
@@ -59,7 +59,7 @@ impl AclTest {
 
 /// What the condition of a rule says about servers.
 #[derive(Default)]
-pub(crate) struct AclCondition {
+pub(crate) struct RuleServerCondition {
     /// Each backend whose servers it tests, and whether that test holds while the backend has none. Empty for a rule that is limited
     /// to one path.
     pub backends: Vec<(String, bool)>,
@@ -67,8 +67,8 @@ pub(crate) struct AclCondition {
     pub tests: usize,
 }
 
-impl AclCondition {
-    pub(crate) fn parse(rule: &[&str], section: &str, acls: &BTreeMap<String, AclTest>) -> Self {
+impl RuleServerCondition {
+    pub(crate) fn parse(rule: &[&str], section: &str, acls: &BTreeMap<String, AclCriterion>) -> Self {
         let mut condition = Self::default();
         let mut words = rule.iter().copied();
         let Some(keyword) = words.find(|word| ["if", "unless"].contains(word)) else { return condition };
@@ -79,18 +79,18 @@ impl AclCondition {
                 "" => continue,
                 "{" => {
                     let inner: Vec<_> = words.by_ref().take_while(|word| *word != "}").collect();
-                    AclTest::parse(&inner, section)
+                    AclCriterion::parse(&inner, section)
                 }
                 name => acls.get(name).cloned(),
             };
             condition.tests += 1;
             let is_inverse = std::mem::take(&mut is_negated) != (keyword == "unless");
             match test {
-                Some(AclTest::Servers { backend, holds_for_none }) => {
+                Some(AclCriterion::Servers { backend, holds_for_none }) => {
                     condition.backends.push((backend, holds_for_none != is_inverse));
                 }
-                Some(AclTest::Path) if !is_inverse => return Self { backends: Vec::new(), ..condition },
-                Some(AclTest::Path) | None => {}
+                Some(AclCriterion::Path) if !is_inverse => return Self { backends: Vec::new(), ..condition },
+                Some(AclCriterion::Path) | None => {}
             }
         }
         condition

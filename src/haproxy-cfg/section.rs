@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::address::is_not_tcp;
 use crate::bind::SectionBinds;
 use crate::response::{HaproxyLocalResponse, is_close};
-use crate::rules::{AclCondition, AclTest, BackendFallbackRule, FallbackTarget};
+use crate::rules::{AclCriterion, BackendFallbackRule, FallbackTarget, RuleServerCondition};
 use crate::words::{known, time};
 use crate::{ProxyMode, ProxySection};
 
@@ -29,7 +29,7 @@ pub(crate) struct CfgSection {
     pub binds: SectionBinds,
     /// Its header is inside a `.if`.
     pub is_conditional: bool,
-    pub acls: BTreeMap<String, AclTest>,
+    pub acls: BTreeMap<String, AclCriterion>,
 }
 
 /// Where a line stands.
@@ -76,7 +76,8 @@ impl CfgSection {
                 self.binds.add(&place.shown(), addresses, options, place.is_conditional);
             }
             ["acl", name, test @ ..] => {
-                self.acls.extend(AclTest::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));
+                self.acls
+                    .extend(AclCriterion::parse(test, &self.name).map(|test| ((*name).to_owned(), test)));
             }
             ["use_backend", name, condition @ ..] => self.use_backend(name, condition, place),
             ["http-request", rule @ ..] => self.request_rule(rule, place),
@@ -121,7 +122,8 @@ impl CfgSection {
 
     fn use_backend(&mut self, name: &str, condition: &[&str], place: CfgLineLocation<'_>) {
         self.proxy.used_backends.insert(name.to_owned());
-        let AclCondition { backends, tests } = AclCondition::parse(condition, &self.name, &self.acls);
+        let RuleServerCondition { backends, tests } =
+            RuleServerCondition::parse(condition, &self.name, &self.acls);
         for (backend, applies) in backends {
             let target = match (applies, backend == name) {
                 (true, false) => FallbackTarget::Backend(name.to_owned()),
@@ -139,7 +141,8 @@ impl CfgSection {
 
     fn request_rule(&mut self, rule: &[&str], place: CfgLineLocation<'_>) {
         let Some(response) = HaproxyLocalResponse::of_rule(rule) else { return };
-        let AclCondition { backends, tests } = AclCondition::parse(rule, &self.name, &self.acls);
+        let RuleServerCondition { backends, tests } =
+            RuleServerCondition::parse(rule, &self.name, &self.acls);
         match rule {
             ["use-service", "prometheus-exporter", ..] => self.proxy.shows_status = true,
             ["redirect" | "return" | "use-service", ..] => self.proxy.serves = true,

@@ -12,8 +12,8 @@ use super::first_checks::FIRST_CHECKS;
 use super::judge::{HealthAssessment, combine, combine_spreads};
 use super::liveness::HaproxyLiveness;
 use super::load::HaproxyOverload;
-use super::proxies::HaproxyReading;
-use vipd_model::{ExhaustedConnectionLimit, Health, HealthSummary, ProxyStates};
+use super::proxies::HaproxyStateReading;
+use vipd_model::{DownProxiesSummary, ExhaustedConnectionLimit, Health, HealthSummary};
 use vipd_runtime::send_if_changed;
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
@@ -82,7 +82,7 @@ struct HealthBoardState {
     /// When a reading last found each limit used up.
     no_slot_at: BTreeMap<ExhaustedConnectionLimit, Instant>,
     /// The latest count of proxies that are down, and when it was read.
-    proxies_down: Option<(Instant, ProxyStates)>,
+    proxies_down: Option<(Instant, DownProxiesSummary)>,
     /// Whether to report the proxies that are down (`health.haproxy_serving`).
     counts_proxies: bool,
     second_haproxy: SecondHaproxyDetector,
@@ -160,11 +160,12 @@ impl HealthBoard {
     /// Records a reading of HAProxy's state and publishes the result. If `reading` is `None`, the earlier values are
     /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
     /// HAProxy is down, the proxy count and the PID are cleared.
-    pub(super) fn show_reading(&self, reading: Option<HaproxyReading>, is_too_large: bool) {
+    pub(super) fn show_reading(&self, reading: Option<HaproxyStateReading>, is_too_large: bool) {
         let mut state = self.state.lock();
         let now = Instant::now();
         state.is_too_large = is_too_large;
-        if let Some(HaproxyReading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading {
+        if let Some(HaproxyStateReading { load, delay, no_slot, is_idle, down, process, sample: _ }) = reading
+        {
             state.unread_since = None;
             state.delay = delay.map(|why| (now, why)).or(state.delay.take());
             state.second_haproxy.newest = process;
@@ -303,12 +304,12 @@ mod tests {
         let board = HealthBoard::new(Arc::new(tx), Vec::new(), true);
         let read = |process| {
             board.show_reading(
-                Some(HaproxyReading {
+                Some(HaproxyStateReading {
                     load: None,
                     delay: None,
                     no_slot: [].into(),
                     is_idle: true,
-                    down: ProxyStates::default(),
+                    down: DownProxiesSummary::default(),
                     process,
                     sample: crate::counts::ServiceCountsSample::default(),
                 }),

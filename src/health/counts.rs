@@ -13,11 +13,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::old_workers::OldWorkerConnections;
-use self::totals::BackendServerTotals;
+use self::totals::ServerTotalsCache;
 use super::servers::ServerStatsTable;
 use super::stat::{ProxyStats, ShowInfoResponse};
 use vipd_config::ActiveConfig;
-use vipd_model::{ServerCount, ServiceCounts};
+use vipd_model::{ConnectionAndServerCounts, ServerCount};
 use vipd_runtime::background;
 
 /// Reads the ports on which HAProxy accepts clients; `None` if they are not known. It may block.
@@ -67,7 +67,7 @@ impl ServiceCountsSample {
 #[derive(Default)]
 struct HaproxyProcessCounts {
     pid: u64,
-    totals: BackendServerTotals,
+    totals: ServerTotalsCache,
     old_workers: OldWorkerConnections,
 }
 
@@ -76,7 +76,7 @@ struct HaproxyProcessCounts {
 pub(super) async fn publish(
     mut samples: watch::Receiver<Option<ServiceCountsSample>>,
     in_force: watch::Receiver<ActiveConfig>,
-    counts: watch::Sender<Option<ServiceCounts>>,
+    counts: watch::Sender<Option<ConnectionAndServerCounts>>,
     haproxy_ports: HaproxyPortsReader,
 ) {
     let mut process = HaproxyProcessCounts::default();
@@ -97,7 +97,7 @@ pub(super) async fn publish(
             process.old_workers.note(began..Instant::now(), on_host, sample.connections);
         }
         process.totals.update(socket, &sample).await;
-        counts.send_replace(Some(ServiceCounts {
+        counts.send_replace(Some(ConnectionAndServerCounts {
             connections: sample.connections.saturating_add(process.old_workers.connections()),
             backends: process.totals.complete(&sample),
         }));

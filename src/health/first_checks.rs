@@ -55,7 +55,8 @@ impl UncheckedBackends {
             if servers.map_or(backend.has_servers, |servers| servers.has_come_up(backend)) {
                 // No row shows why the backend is up. If it had no server with an address before, its servers are new.
                 let is_unchecked = summary.is_none_or(|summary| summary.count == 0);
-                progress.add(FirstCheckProgress { is_unchecked, evidence: Some(BackendUpEvidence::None) });
+                progress
+                    .add(ServerFirstCheckProgress { is_unchecked, evidence: Some(BackendUpEvidence::None) });
             }
             if progress.is_unchecked {
                 pending.unchecked.insert(backend.name.clone());
@@ -71,14 +72,14 @@ impl UncheckedBackends {
 
 /// How far the first checks of some servers have come.
 #[derive(Clone, Copy, Default)]
-pub(super) struct FirstCheckProgress {
+pub(super) struct ServerFirstCheckProgress {
     /// One of them is waiting for its first check.
     is_unchecked: bool,
     /// The best evidence among those that are up or unchecked.
     evidence: Option<BackendUpEvidence>,
 }
 
-impl FirstCheckProgress {
+impl ServerFirstCheckProgress {
     pub(super) fn add(&mut self, other: Self) {
         self.is_unchecked |= other.is_unchecked;
         self.evidence = self.evidence.max(other.evidence);
@@ -125,9 +126,12 @@ struct TrackingServer {
 }
 
 impl ServerUpState {
-    fn progress(self, check: ServerCheckStatus) -> FirstCheckProgress {
+    fn progress(self, check: ServerCheckStatus) -> ServerFirstCheckProgress {
         let evidence = if self.is_falling { BackendUpEvidence::None } else { check.evidence };
-        FirstCheckProgress { is_unchecked: check.is_unchecked, evidence: self.may_be_up.then_some(evidence) }
+        ServerFirstCheckProgress {
+            is_unchecked: check.is_unchecked,
+            evidence: self.may_be_up.then_some(evidence),
+        }
     }
 }
 
@@ -145,7 +149,7 @@ impl FirstCheckEvaluator {
     }
 
     /// Returns the progress of `server`. That of a server that tracks another comes from [`Self::into_trackers`] instead.
-    pub(super) fn note(&mut self, backend: usize, server: &ServerStats<'_>) -> FirstCheckProgress {
+    pub(super) fn note(&mut self, backend: usize, server: &ServerStats<'_>) -> ServerFirstCheckProgress {
         let id = self.id((server.backend, server.name));
         let own_check =
             ServerCheckStatus { is_unchecked: server.is_unchecked, evidence: self.evidence(server) };
@@ -154,11 +158,11 @@ impl FirstCheckEvaluator {
         self.all.push((id, own_check));
         let Some(tracked) = server.tracked else { return state.progress(own_check) };
         self.trackers.push(TrackingServer { backend, id, tracked: self.id(tracked), state, own_check });
-        FirstCheckProgress::default()
+        ServerFirstCheckProgress::default()
     }
 
     /// Returns the backend and the progress of each server that tracks another. The last server of a chain decides.
-    pub(super) fn into_trackers(self) -> impl Iterator<Item = (usize, FirstCheckProgress)> {
+    pub(super) fn into_trackers(self) -> impl Iterator<Item = (usize, ServerFirstCheckProgress)> {
         let tracked: BTreeSet<ServerNameHash> = self.trackers.iter().map(|tracker| tracker.tracked).collect();
         let checks: BTreeMap<_, _> = self.all.into_iter().filter(|(id, _)| tracked.contains(id)).collect();
         let links = self.trackers.iter().filter(|tracker| tracked.contains(&tracker.id));

@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use vipd_model::{Health, ProxyStates, SERVER_SPREAD};
+use vipd_model::{DownProxiesSummary, Health, SERVER_SPREAD};
 
 /// The time allowed for another member's assessment to arrive, even if its host is under load.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
@@ -276,7 +276,7 @@ pub(super) fn combine(assessments: &[HealthAssessment]) -> Health {
 /// because one local failure is enough to justify an immediate handover.
 pub(super) fn combine_spreads(
     failing: impl Iterator<Item = Duration>,
-    proxies: Option<&ProxyStates>,
+    proxies: Option<&DownProxiesSummary>,
 ) -> Duration {
     let shortest = failing.min().unwrap_or_default();
     if !shortest.is_zero() && proxies.is_some_and(|down| down.count > 0) {

@@ -11,8 +11,8 @@
 //!   RuntimeSocketCheck --HealthProbeResult--> HealthJudge --HealthAssessment--+
 //!   HttpCheck -----------HealthProbeResult--> HealthJudge --HealthAssessment--+--> HealthBoard --> watch<HealthSummary> --> driver
 //!   TcpCheck ------------HealthProbeResult--> HealthJudge --HealthAssessment--+
-//!   StatsPoller --> StatsInterpreter -+-----------------------HaproxyReading--+
-//!                                     '--ServiceCountsSample--> counts --> watch<ServiceCounts> --> reports
+//!   StatsPoller --> StatsInterpreter -+-----------------------HaproxyStateReading--+
+//!                                     '--ServiceCountsSample--> counts --> watch<ConnectionAndServerCounts> --> reports
 //! ```
 //!
 //! Each check sends one probe at a time, with a deadline. The check's `HealthJudge` counts the results and produces the
@@ -65,7 +65,7 @@ use self::socket::RuntimeSocketCheck;
 use self::tcp::TcpCheck;
 use self::traffic::TrafficMeter;
 use vipd_config::{ActiveConfig, HealthConfig};
-use vipd_model::{HealthSummary, ServiceCounts};
+use vipd_model::{ConnectionAndServerCounts, HealthSummary};
 use vipd_runtime::fault;
 use vipd_runtime::send_if_changed;
 
@@ -131,7 +131,7 @@ fn spawn_with(
 /// `counts` gets the figures for `status`. They have a channel of their own, so that their changes do not wake the engine.
 pub fn follow(
     mut config: watch::Receiver<ActiveConfig>,
-    counts: watch::Sender<Option<ServiceCounts>>,
+    counts: watch::Sender<Option<ConnectionAndServerCounts>>,
     haproxy_ports: HaproxyPortsReader,
 ) -> watch::Receiver<HealthSummary> {
     let samples = watch::Sender::default();

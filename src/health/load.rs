@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::servers::ServerStatsTable;
-use super::stat::{LimitUsage, ProxyStats, ShowInfoResponse};
+use super::stat::{HaproxyLimitUsage, ProxyStats, ShowInfoResponse};
 use vipd_model::ExhaustedConnectionLimit;
 
 /// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
@@ -57,7 +57,11 @@ fn backend_queue(proxies: &[ProxyStats]) -> Option<String> {
     Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
 }
 
-fn frontend(proxies: &[ProxyStats], usage: fn(&ProxyStats) -> LimitUsage, setting: &str) -> Option<String> {
+fn frontend(
+    proxies: &[ProxyStats],
+    usage: fn(&ProxyStats) -> HaproxyLimitUsage,
+    setting: &str,
+) -> Option<String> {
     let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
     let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached(REACHED_PERCENT)?)))?;
     Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
@@ -75,7 +79,8 @@ pub(super) fn used_up(
 
 fn global(info: &ShowInfoResponse<'_>, limits: &[[&str; 3]], percent: u64) -> Option<String> {
     limits.iter().find_map(|[used, limit, setting]| {
-        let limit = LimitUsage { used: info.number(used), limit: info.number(limit) }.reached(percent)?;
+        let limit =
+            HaproxyLimitUsage { used: info.number(used), limit: info.number(limit) }.reached(percent)?;
         Some(format!("it has reached its global {setting} of {limit}"))
     })
 }

@@ -17,7 +17,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use super::load::{self, HaproxyOverload};
-use super::proxies::{HaproxyReading, StatsInterpreter};
+use super::proxies::{HaproxyStateReading, StatsInterpreter};
 use super::query::{self, SocketQueryResponse};
 use super::servers::{ServerStatsParser, ServerStatsTable};
 use super::stat::{ShowInfoResponse, StatsOverview, StatsOverviewParser};
@@ -46,7 +46,7 @@ pub(super) struct StatsPoller {
 /// The outcome of one attempt to read HAProxy's state.
 pub(super) struct StatsPollOutcome {
     /// `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
-    pub reading: Option<HaproxyReading>,
+    pub reading: Option<HaproxyStateReading>,
     /// The frontends and backends, or the servers, exceed the limit.
     pub is_too_large: bool,
     /// How long HAProxy should be spared the next routine reading.
@@ -61,7 +61,7 @@ struct StatsSnapshot {
 }
 
 /// What a reading gets besides its overview.
-struct SupplementaryStats {
+struct SupplementaryServerStats {
     servers: Option<Arc<ServerStatsTable>>,
     /// The next counters for the traffic. Those of proxies and of servers are subtracted from each other, so they have to be of the
     /// same moment. While large tables are read, the traffic therefore advances only with each table.
@@ -96,7 +96,7 @@ impl StatsPoller {
         let now = Instant::now();
         self.large.follow(now, &overview.info());
         let needs_servers = self.interpreter.lock().needs_servers(now, &overview);
-        let SupplementaryStats { servers, counters } =
+        let SupplementaryServerStats { servers, counters } =
             self.supplement(now, &overview, needs_servers, on_load).await;
         attempt.is_too_large = needs_servers && self.has_too_many_servers;
         let interpreter = Arc::clone(&self.interpreter);
@@ -123,7 +123,7 @@ impl StatsPoller {
         overview: &Arc<StatsOverview>,
         needs_servers: bool,
         on_load: impl Fn(HaproxyOverload),
-    ) -> SupplementaryStats {
+    ) -> SupplementaryServerStats {
         let without_servers =
             || Some(StatsSnapshot { at: now, overview: Arc::clone(overview), servers: None });
         let fetched = self.large.fetching.try_join_next();
@@ -132,7 +132,7 @@ impl StatsPoller {
             // The next need may have another cause, which this table knows nothing of.
             self.large.latest = None;
             let counters = if self.large.is_fetching() { None } else { without_servers() };
-            return SupplementaryStats { servers: None, counters };
+            return SupplementaryServerStats { servers: None, counters };
         }
         if self.large.is_due(now) {
             load::load(&overview.info(), &overview.proxies).into_iter().for_each(on_load);
@@ -142,7 +142,7 @@ impl StatsPoller {
                 if is_small {
                     (self.large.latest, self.has_too_many_servers) = (None, false);
                     let ServerStatsOutcome { snapshot, .. } = table.await;
-                    return SupplementaryStats {
+                    return SupplementaryServerStats {
                         servers: snapshot.servers.clone(),
                         counters: Some(snapshot),
                     };
@@ -156,7 +156,7 @@ impl StatsPoller {
                 counters = without_servers();
             }
         }
-        SupplementaryStats { servers: self.large.latest(), counters }
+        SupplementaryServerStats { servers: self.large.latest(), counters }
     }
 
     /// Keeps the large table that has been `fetched`, if any, and returns its counters.

@@ -17,7 +17,7 @@ use super::stat::{ProxyStats, ShowInfoResponse, StatsOverview, StatsOverviewPars
 use super::traffic::{self, TrafficMeter};
 use vipd_config::HealthConfig;
 use vipd_model::{
-    BackendCounters, BackendStates, ExhaustedConnectionLimit, ProxyStates, REQUIRED_BACKENDS_MAX,
+    BackendCounters, BackendStates, DownProxiesSummary, ExhaustedConnectionLimit, REQUIRED_BACKENDS_MAX,
 };
 use vipd_runtime::background::BackgroundWorker;
 
@@ -35,14 +35,14 @@ const COUNTERS_MAX: usize = 64;
 const OTHERS_DOWN_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct HaproxyReading {
+pub(super) struct HaproxyStateReading {
     pub load: Option<HaproxyOverload>,
     /// See [`vipd_model::HealthSummary::delay`].
     pub delay: Option<String>,
     pub no_slot: BTreeSet<ExhaustedConnectionLimit>,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
-    pub down: ProxyStates,
+    pub down: DownProxiesSummary,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
     /// This goes to `status`, and never into a [`vipd_model::HealthSummary`].
@@ -114,7 +114,7 @@ impl StatsInterpreter {
         now: Instant,
         overview: StatsOverview,
         servers: Option<&ServerStatsTable>,
-    ) -> HaproxyReading {
+    ) -> HaproxyStateReading {
         self.note_backups(&overview, servers);
         let pending = UncheckedBackends::of(&overview, servers);
         let StatsOverview { info, mut proxies } = overview;
@@ -134,12 +134,12 @@ impl StatsInterpreter {
             unchecked: &pending.unchecked,
             unknown,
         };
-        let mut down = ProxyStates { traffic: self.meter.traffic(), ..table.down() };
+        let mut down = DownProxiesSummary { traffic: self.meter.traffic(), ..table.down() };
         let unchecked = watched.iter().filter(|(_, evidence)| *evidence == BackendUpEvidence::None);
         down.backends.unchecked = unchecked.map(|(name, _)| (*name).to_owned()).collect();
         let seen_at = servers.map_or(now, |servers| servers.asked_at);
         down.backends.restored = self.restored.on_reading(seen_at, info.number("Pid"), &watched);
-        HaproxyReading {
+        HaproxyStateReading {
             load,
             delay,
             no_slot,
@@ -227,7 +227,7 @@ struct ProxyStatsView<'a> {
 }
 
 impl ProxyStatsView<'_> {
-    fn down(&self) -> ProxyStates {
+    fn down(&self) -> DownProxiesSummary {
         let mut down: Vec<&ProxyStats> = self.proxies.iter().filter(|proxy| !proxy.works()).collect();
         // The reason of a move has to name its cause, so the required proxies come first.
         down.sort_by_key(|proxy| !self.required.contains(&proxy.name));
@@ -239,7 +239,7 @@ impl ProxyStatsView<'_> {
         if down.len() > NAMED_MAX {
             named.push(format!("and {} more are down", down.len() - NAMED_MAX));
         }
-        ProxyStates {
+        DownProxiesSummary {
             count: u32::try_from(down.len()).unwrap_or(u32::MAX),
             is_total: (has_disabled_frontend && !has_open_frontend) || are_all_backends_down,
             are_all_servers_down: are_all_backends_down && !self.may_have_server_up(),

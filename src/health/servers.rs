@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-use super::first_checks::{FirstCheckEvaluator, FirstCheckProgress};
+use super::first_checks::{FirstCheckEvaluator, ServerFirstCheckProgress};
 use super::stat::{ProxyStats, ServerStats, SocketResponseParser, StatsCsvParser, StatsOverview, shown, sum};
 
 /// What one table of servers has shown. A large table also serves some later readings of the same process (`poll.rs`), so a
@@ -31,7 +31,7 @@ pub(super) struct BackendServersSummary {
     /// The sum of [`ServerStats::successes`].
     pub successes: u64,
     /// Only known for a new process.
-    pub first_checks: FirstCheckProgress,
+    pub first_checks: ServerFirstCheckProgress,
 }
 
 impl ServerStatsTable {

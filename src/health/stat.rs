@@ -192,13 +192,13 @@ impl ShowInfoResponse<'_> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct LimitUsage {
+pub(super) struct HaproxyLimitUsage {
     pub used: u64,
     /// 0 if there is no limit.
     pub limit: u64,
 }
 
-impl LimitUsage {
+impl HaproxyLimitUsage {
     /// The limit, if at least `percent` of it are used.
     pub(super) fn reached(self, percent: u64) -> Option<u64> {
         let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(percent);
@@ -223,8 +223,8 @@ pub(super) struct ProxyStats {
     pub is_on_backups: bool,
     /// The active and backup servers that take requests.
     pub servers_up: u64,
-    pub sessions: LimitUsage,
-    pub rate: LimitUsage,
+    pub sessions: HaproxyLimitUsage,
+    pub rate: HaproxyLimitUsage,
     pub queued: u64,
     /// Some of the backend's last thousand requests have waited in a queue, which may have been a server's own.
     pub has_queued_lately: bool,
@@ -255,8 +255,8 @@ impl ProxyStats {
             has_servers: kind == "BACKEND" && (active > 0 || backups > 0 || is_down),
             is_on_backups: active == 0 && backups > 0,
             servers_up: sum([active, backups]),
-            sessions: LimitUsage { used: sessions, limit: sessions_limit },
-            rate: LimitUsage { used: rate, limit: rate_limit },
+            sessions: HaproxyLimitUsage { used: sessions, limit: sessions_limit },
+            rate: HaproxyLimitUsage { used: rate, limit: rate_limit },
             queued,
             has_queued_lately: number(queue_time) > 0,
             is_http: mode == "http",

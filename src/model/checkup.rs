@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{BackendMap, Health, PartFault, ServicePart, ServicePartState};
+use super::{BackendMap, Health, ServicePart, ServicePartFault, ServicePartState};
 
 /// The longest time by which one member may lag behind another in noticing that a backend server is down or has
 /// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
@@ -59,7 +59,7 @@ pub struct HealthSummary {
     /// A new process has answered the health check, and `proxies_down` still describes its predecessor.
     pub is_reading_outdated: bool,
     /// `None` if HAProxy's frontends and backends were not read.
-    pub proxies_down: Option<ProxyStates>,
+    pub proxies_down: Option<DownProxiesSummary>,
     /// The id of HAProxy's newest process, if its runtime socket is checked. A reload changes it.
     pub process: Option<u32>,
     /// Set if two HAProxy processes are accepting clients at the same time. Holds their PIDs, the older process first.
@@ -88,7 +88,7 @@ pub enum ExhaustedConnectionLimit {
 
 /// The frontends that accept no connection, and the backends that have no server left or are unpublished.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ProxyStates {
+pub struct DownProxiesSummary {
     pub count: u32,
     /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
@@ -170,7 +170,7 @@ pub struct BackendStates {
     /// Whether any backend has a working server. `None` if no backend has servers at all, or if only the first checks of a new
     /// process can tell.
     pub has_server: Option<bool>,
-    /// True if some backend has no state yet, so that [`ProxyStates::count`] may be too low.
+    /// True if some backend has no state yet, so that [`DownProxiesSummary::count`] may be too low.
     pub are_some_unknown: bool,
     /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name. A backend
     /// that waits for the first checks of its servers is in no set.
@@ -199,9 +199,9 @@ impl BackendStates {
     pub fn parts(&self) -> impl Iterator<Item = (ServicePart, ServicePartState)> {
         let sets = [
             (&self.up, ServicePartState::Served),
-            (&self.down, ServicePartState::Lacking(PartFault::Down)),
-            (&self.missing, ServicePartState::Lacking(PartFault::Missing)),
-            (&self.unpublished, ServicePartState::Lacking(PartFault::Unpublished)),
+            (&self.down, ServicePartState::Lacking(ServicePartFault::Down)),
+            (&self.missing, ServicePartState::Lacking(ServicePartFault::Missing)),
+            (&self.unpublished, ServicePartState::Lacking(ServicePartFault::Unpublished)),
         ];
         sets.into_iter().flat_map(|(names, state)| {
             names.iter().map(move |name| (ServicePart::Backend(name.clone()), state))

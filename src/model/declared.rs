@@ -56,13 +56,13 @@ pub enum ServicePartState {
     Served,
     /// The port listens on the host's own address, as one for statistics does, and has never been offered to clients.
     HostOnly,
-    Lacking(PartFault),
+    Lacking(ServicePartFault),
 }
 
 /// Why a member lacks a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum PartFault {
+pub enum ServicePartFault {
     Unbound,
     /// The port listens only on the host's own address, although it is meant for clients.
     BoundElsewhere,
@@ -104,7 +104,7 @@ impl ServicePartState {
     }
 }
 
-impl fmt::Display for PartFault {
+impl fmt::Display for ServicePartFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unbound => "nothing listens there",
@@ -135,12 +135,12 @@ impl DeclaredServicePart {
 
     /// Returns true for a backend that is down because it has no server at all.
     pub fn is_down_as_empty(&self) -> bool {
-        self.state == ServicePartState::Lacking(PartFault::Down) && self.has_servers == Some(false)
+        self.state == ServicePartState::Lacking(ServicePartFault::Down) && self.has_servers == Some(false)
     }
 
     /// Returns true for a backend that has no server at all, although it has servers on another member.
     pub fn is_emptied(&self) -> bool {
-        self.state == ServicePartState::Lacking(PartFault::Empty) || self.is_down_as_empty()
+        self.state == ServicePartState::Lacking(ServicePartFault::Empty) || self.is_down_as_empty()
     }
 
     /// Returns true if this backend would serve the clients that are turned away by `failed`, its namesake on another member.
@@ -158,7 +158,7 @@ impl DeclaredServicePart {
 impl fmt::Display for DeclaredServicePart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.state {
-            _ if self.is_down_as_empty() => write!(f, "{} ({})", self.part, PartFault::Empty),
+            _ if self.is_down_as_empty() => write!(f, "{} ({})", self.part, ServicePartFault::Empty),
             ServicePartState::Lacking(lack) => write!(f, "{} ({lack})", self.part),
             ServicePartState::Unknown | ServicePartState::Served | ServicePartState::HostOnly => {
                 self.part.fmt(f)
@@ -220,7 +220,7 @@ impl DeclaredService {
     }
 
     /// The parts that the member lacks for the reason `lack`.
-    pub fn lacking_for(&self, lack: PartFault) -> impl Iterator<Item = &ServicePart> {
+    pub fn lacking_for(&self, lack: ServicePartFault) -> impl Iterator<Item = &ServicePart> {
         self.iter()
             .filter(move |entry| entry.state == ServicePartState::Lacking(lack))
             .map(|entry| &entry.part)
@@ -232,7 +232,7 @@ impl DeclaredService {
     }
 
     pub fn unbound_ports(&self) -> impl Iterator<Item = u16> {
-        self.lacking_for(PartFault::Unbound).filter_map(|part| match part {
+        self.lacking_for(ServicePartFault::Unbound).filter_map(|part| match part {
             ServicePart::Port(port) => Some(*port),
             ServicePart::Backend(_) | ServicePart::Vip(_) | ServicePart::ElasticIps => None,
         })
@@ -261,7 +261,7 @@ mod tests {
                 .map(|(port, state)| DeclaredServicePart::new(ServicePart::Port(*port), *state))
                 .collect()
         };
-        let lacking = ServicePartState::Lacking(PartFault::Unbound);
+        let lacking = ServicePartState::Lacking(ServicePartFault::Unbound);
         let served = ServicePartState::Served;
         let own = list(&[(2, lacking), (3, lacking), (4, served), (5, lacking), (7, lacking), (9, lacking)]);
         let other = list(&[(1, served), (2, served), (3, lacking), (4, served), (6, served), (7, served)]);

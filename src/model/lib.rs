@@ -30,11 +30,11 @@ mod service_counts;
 mod shared_text;
 
 pub use checkup::{
-    BackendCheckIntervals, BackendCounters, BackendStates, ExhaustedConnectionLimit, FrontendCounters,
-    HealthSummary, ProxyStates, REQUIRED_BACKENDS_MAX, SERVER_SPREAD, TRACKING_DEPTH,
+    BackendCheckIntervals, BackendCounters, BackendStates, DownProxiesSummary, ExhaustedConnectionLimit,
+    FrontendCounters, HealthSummary, REQUIRED_BACKENDS_MAX, SERVER_SPREAD, TRACKING_DEPTH,
 };
 pub use declared::{
-    DeclaredService, DeclaredServicePart, PartFault, SHORTENED_PORTS, ServicePart, ServicePartState,
+    DeclaredService, DeclaredServicePart, SHORTENED_PORTS, ServicePart, ServicePartFault, ServicePartState,
 };
 pub use disk::{DiskMeasurements, DiskProblem};
 pub use host_notice::{HostNotice, HostNoticeKind, HostNoticeUrgency};
@@ -46,7 +46,7 @@ pub use port_set::{PORTS_MAX, PortSet};
 pub use release::{ReleaseVersion, UPGRADE_ADVICE};
 pub use route_key::{RouteKey, RouteResource};
 pub use secret::TunnelSecret;
-pub use service_counts::{ServerCount, ServiceCounts};
+pub use service_counts::{ConnectionAndServerCounts, ServerCount};
 use shared_text::SharedText;
 
 /// The delay between the campaigns of successive candidates, which start in order of preference. It covers two round

@@ -11,7 +11,7 @@ use super::{
 mod denial;
 mod explanation;
 pub use denial::NEEDS_LOGIN;
-pub use explanation::ErrorExplanation;
+pub use explanation::CloudErrorExplanation;
 
 /// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one cluster manages. A claim lists all
 /// the routes that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The
@@ -61,7 +61,7 @@ pub struct ObservedRoutes {
     pub own_elastic_ips: Vec<AllocationId>,
     /// The error, if the route tables could be read but the Elastic IPs could not. In that case `elastic_ips` may hold
     /// data from an earlier read.
-    pub elastic_ip_error: Option<ErrorExplanation>,
+    pub elastic_ip_error: Option<CloudErrorExplanation>,
 }
 
 impl ObservedRoutes {
@@ -88,7 +88,7 @@ impl ObservedRoutes {
     }
 
     /// Returns the error that prevented `route` from being read, if any.
-    pub fn error_of(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
+    pub fn error_of(&self, route: &RouteKey) -> Option<&CloudErrorExplanation> {
         if route.is_elastic() { self.elastic_ip_error.as_ref() } else { None }
     }
 
@@ -166,26 +166,26 @@ impl UnmanagedRoute {
 pub struct RouteSwap {
     pub route: RouteKey,
     pub eni: EniId,
-    pub action: SwapAction,
+    pub action: RouteSwapAction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SwapAction {
+pub enum RouteSwapAction {
     Replace,
     Create,
     /// Associates an Elastic IP with this private address.
     Associate(Ipv4Addr),
 }
 
-impl SwapAction {
+impl RouteSwapAction {
     pub const ASSOCIATE: &str = "AssociateAddress";
 
     /// The name of EC2's action.
     pub fn api_name(self) -> &'static str {
         match self {
-            SwapAction::Replace => "ReplaceRoute",
-            SwapAction::Create => "CreateRoute",
-            SwapAction::Associate(_) => Self::ASSOCIATE,
+            RouteSwapAction::Replace => "ReplaceRoute",
+            RouteSwapAction::Create => "CreateRoute",
+            RouteSwapAction::Associate(_) => Self::ASSOCIATE,
         }
     }
 }
@@ -208,12 +208,12 @@ pub enum SwapOutcome {
     /// Nothing was changed. Either EC2 refused the request, or the request was never sent and will not be sent later.
     Refused(CloudError),
     /// The fence blocked the call before any part of the request was sent.
-    Fenced(FencingReason),
+    Fenced(GateRefusalReason),
     /// The response was missing or could not be parsed. EC2 may still make the change.
     Unknown(CloudError),
 }
 
-/// Why a call failed. It displays as its [`ErrorExplanation`].
+/// Why a call failed. It displays as its [`CloudErrorExplanation`].
 #[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum CloudError {
@@ -310,7 +310,7 @@ impl CloudError {
 /// Why the gate stopped a call. The reason appears as a label of `vipd_fenced_calls_total`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum FencingReason {
+pub enum GateRefusalReason {
     #[error("this member holds no open permit")]
     Closed,
     #[error("the permit is of another term or claim")]

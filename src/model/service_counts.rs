@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ServiceCounts {
+pub struct ConnectionAndServerCounts {
     /// The clients' open connections.
     pub connections: u64,
     /// The servers of the required backends. A backend is absent until HAProxy has checked its servers.

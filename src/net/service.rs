@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use super::ports::is_of_a_host;
 use super::survey::HostNetworkSnapshot;
-use vipd_model::{BackendCheckIntervals, PORTS_MAX, PartFault, ServicePart, ServicePartState, Vip};
+use vipd_model::{BackendCheckIntervals, PORTS_MAX, ServicePart, ServicePartFault, ServicePartState, Vip};
 
 /// What HAProxy's configuration says about the service.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -157,7 +157,7 @@ impl ServiceEndpoints<'_> {
         } else if own.iter().any(|ip| network.listens(*ip, port) && self.may_bind(*ip, port)) {
             ServicePartState::HostOnly
         } else {
-            ServicePartState::Lacking(PartFault::Unbound)
+            ServicePartState::Lacking(ServicePartFault::Unbound)
         }
     }
 
@@ -181,7 +181,7 @@ fn address_state(
     if ips.iter().all(has_port) {
         ServicePartState::Served
     } else {
-        ServicePartState::Lacking(PartFault::Unbound)
+        ServicePartState::Lacking(ServicePartFault::Unbound)
     }
 }
 

@@ -34,11 +34,11 @@ use parking_lot::Mutex;
 use strum::VariantArray as _;
 use tokio::sync::{mpsc, watch};
 
-use self::choices::RecentTargetChoices;
-use self::failures::CallFailureLog;
+use self::choices::RecentMoveTargetChoices;
+use self::failures::AdapterFailureLog;
 use self::held_moves::HeldMoveLog;
+use self::inputs::DriverInputUpdate;
 pub use self::inputs::DriverInputs;
-use self::inputs::InputUpdate;
 use self::lease_low::RemainingLeaseMinimum;
 use self::log::ProblemDebouncer;
 use self::parts::ServiceChangeLog;
@@ -62,8 +62,10 @@ use vipd_engine::decide::{
 };
 use vipd_engine::ledger::cause;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, Ec2RequestStamp, FencingReason, RouteSwap, SwapOutcome, UnmanagedRoute};
-use vipd_model::{Incarnation, MemberDescription, Name, ServiceCounts, Vip};
+use vipd_model::route::{
+    CloudError, Ec2RequestStamp, GateRefusalReason, RouteSwap, SwapOutcome, UnmanagedRoute,
+};
+use vipd_model::{ConnectionAndServerCounts, Incarnation, MemberDescription, Name, Vip};
 use vipd_net::NetlinkError;
 use vipd_raft::{Consensus, ReceivedReports};
 use vipd_runtime as runtime;
@@ -106,7 +108,7 @@ pub struct DriverAdapters<C, N> {
     /// What this member knows of HAProxy's files.
     pub haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
     /// The figures that `status` shows of this member's service. The next report takes them along, so they are no event.
-    pub counts: watch::Receiver<Option<ServiceCounts>>,
+    pub counts: watch::Receiver<Option<ConnectionAndServerCounts>>,
     /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
     pub stamp: watch::Sender<Ec2RequestStamp>,
     /// The driver's event queue. Spawned tasks send their results here.
@@ -118,8 +120,9 @@ pub struct EngineDriver<C, N> {
     adapters: DriverAdapters<C, N>,
     engine: Engine,
     requests: PendingOperatorRequests,
-    /// Each member's last report, as it arrived and as the engine got it.
+    /// Each member's last report, as the engine got it.
     last_reports: BTreeMap<Name, ReceivedReport>,
+    /// The same reports, as they arrived.
     wire_reports: ReceivedReports,
     /// The last exit of each other member's process.
     exits: BTreeMap<Name, LastMemberExit>,
@@ -137,7 +140,7 @@ pub struct EngineDriver<C, N> {
     waiting_move_target: Option<Name>,
     held_move_log: HeldMoveLog,
     part_log: ServiceChangeLog,
-    recent_choices: RecentTargetChoices,
+    recent_choices: RecentMoveTargetChoices,
     /// The verdict about the clients, since this member has become the owner.
     verdict_log: ChangeLogLimiter<&'static str>,
     outages: OutageRecorder,
@@ -150,7 +153,7 @@ pub struct EngineDriver<C, N> {
     majority_loss: ProblemDebouncer,
     /// The members that do not answer, by name.
     silent_members: BTreeMap<Name, ProblemDebouncer>,
-    failure_log: CallFailureLog,
+    failure_log: AdapterFailureLog,
     /// Shared with the tasks that renew an address, because they send no event.
     renewal_faults: Arc<Mutex<BTreeMap<Vip, FaultLogLimiter>>>,
     lease_minimum: RemainingLeaseMinimum,
@@ -160,7 +163,7 @@ pub struct EngineDriver<C, N> {
 }
 
 /// The settings that a reload may change.
-pub fn tunable(config: &Config, local_host: &LocalHostInfo) -> ReloadableSettings {
+pub fn reloadable_settings(config: &Config, local_host: &LocalHostInfo) -> ReloadableSettings {
     ReloadableSettings {
         own_description: own_description(config, local_host),
         routing: config.vip.routing,
@@ -198,7 +201,7 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHostInfo) ->
         address_lifetime: (lifetime > 0).then(|| Duration::from_secs(lifetime.into())),
         // Disable the relay on a witness, which never owns the VIP and has no client connections.
         relay_limit: if config.is_witness() { Duration::ZERO } else { config.relay_limit },
-        reloadable: tunable(config, local_host),
+        reloadable: reloadable_settings(config, local_host),
     }
 }
 
@@ -211,7 +214,7 @@ fn own_description(config: &Config, local_host: &LocalHostInfo) -> MemberDescrip
 }
 
 /// The metric label for a call that was cancelled in flight because the lease expired. Part of the request may already
-/// have been sent. In contrast, the labels of [`FencingReason`] mean that nothing was sent.
+/// have been sent. In contrast, the labels of [`GateRefusalReason`] mean that nothing was sent.
 pub const DROPPED_CALL_LABEL: &str = "dropped";
 
 /// How often the report is rebuilt while the member is idle, to keep its age fields current. This is
@@ -224,8 +227,11 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         engine: Engine,
         readiness: watch::Sender<MemberReadiness>,
     ) -> Self {
-        let fences: Vec<&str> =
-            FencingReason::VARIANTS.iter().map(FencingReason::into_str).chain([DROPPED_CALL_LABEL]).collect();
+        let fences: Vec<&str> = GateRefusalReason::VARIANTS
+            .iter()
+            .map(GateRefusalReason::into_str)
+            .chain([DROPPED_CALL_LABEL])
+            .collect();
         adapters.metrics.start_at_zero(&cause::counted_metric_labels(), &fences);
         Self {
             adapters,
@@ -244,7 +250,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             waiting_move_target: None,
             held_move_log: HeldMoveLog::default(),
             part_log: ServiceChangeLog::default(),
-            recent_choices: RecentTargetChoices::default(),
+            recent_choices: RecentMoveTargetChoices::default(),
             verdict_log: ChangeLogLimiter::default(),
             outages: OutageRecorder::default(),
             verdict_due: clock::now(),
@@ -253,7 +259,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             reset_total: 0,
             majority_loss: ProblemDebouncer::default(),
             silent_members: BTreeMap::new(),
-            failure_log: CallFailureLog::default(),
+            failure_log: AdapterFailureLog::default(),
             renewal_faults: Arc::default(),
             unmeasured_move: None,
             lease_minimum: RemainingLeaseMinimum::default(),
@@ -305,8 +311,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         let mut events = Vec::new();
         let mut is_news = !matches!(event, Event::Tick);
         if now >= self.reports_due {
-            let silences = self.wire_reports.values().map(|(at, _)| *at + REPORT_TIMEOUT);
-            self.reports_due = silences.filter(|at| *at > now).min().unwrap_or(vipd_model::Time::MAX);
+            let deadlines = self.wire_reports.values().map(|(at, _)| *at + REPORT_TIMEOUT);
+            self.reports_due = deadlines.filter(|at| *at > now).min().unwrap_or(vipd_model::Time::MAX);
             events = self.collect_peer_events();
         }
         // A report's step does all that a tick would do.
@@ -338,11 +344,11 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         if effects.contains(&Effect::PublishReport) {
             self.part_log.log_changes(now.time, &self.engine);
         }
-        let has_effects = effects
+        let may_change_report = effects
             .iter()
             .any(|effect| !is_heartbeat || matches!(effect, Effect::PublishReport | Effect::Notify(_)));
         effects.into_iter().for_each(|effect| self.carry_out(effect));
-        has_effects
+        may_change_report
     }
 
     /// Returns true if this member may not vote yet after its start (the quarantine), or if its relay is still
@@ -366,21 +372,23 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             || self.was_quarantined_when_published != view.is_quarantined
     }
 
-    fn on_update(&mut self, update: InputUpdate) -> Event {
+    fn on_update(&mut self, update: DriverInputUpdate) -> Event {
         match update {
-            InputUpdate::Applied(applied) => Event::Applied { ledger: applied.ledger, index: applied.index },
-            InputUpdate::Addresses(present) => Event::Addresses(present),
-            InputUpdate::Interface(is_there) => self.on_interface_change(is_there),
-            InputUpdate::Config(newer) => self.on_config_reload(newer),
-            InputUpdate::Relay(view) => self.on_relay_view(view),
-            InputUpdate::Health(checkup) => {
+            DriverInputUpdate::Applied(applied) => {
+                Event::Applied { ledger: applied.ledger, index: applied.index }
+            }
+            DriverInputUpdate::Addresses(present) => Event::Addresses(present),
+            DriverInputUpdate::Interface(is_there) => self.on_interface_change(is_there),
+            DriverInputUpdate::Config(newer) => self.on_config_reload(newer),
+            DriverInputUpdate::Relay(view) => self.on_relay_view(view),
+            DriverInputUpdate::Health(checkup) => {
                 self.log_health(&checkup.health);
                 self.log_busy(&checkup);
                 Event::Health(*checkup)
             }
-            InputUpdate::Probes(view) => Event::PortsProbed(view),
-            InputUpdate::Stop(scope) => scope.map_or(Event::Tick, |scope| self.on_stop(scope)),
-            InputUpdate::Reports(reports) => {
+            DriverInputUpdate::Probes(view) => Event::PortsProbed(view),
+            DriverInputUpdate::Stop(scope) => scope.map_or(Event::Tick, |scope| self.on_stop(scope)),
+            DriverInputUpdate::Reports(reports) => {
                 choices::log_new(&self.wire_reports, &reports);
                 self.wire_reports = reports;
                 self.reports_due = clock::now();
@@ -405,7 +413,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
 
     fn on_config_reload(&mut self, newer: ActiveConfig) -> Event {
         self.adapters.config = newer;
-        Event::ConfigReloaded(tunable(&self.adapters.config.config, &self.adapters.local_host))
+        Event::ConfigReloaded(reloadable_settings(&self.adapters.config.config, &self.adapters.local_host))
     }
 
     fn status_view(&self) -> StatusInputs<'_> {
@@ -545,14 +553,13 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         let cloud = Arc::clone(&self.adapters.cloud);
         let events = self.adapters.events.clone();
         let stamp = self.stamp();
-        let asked = clock::now();
         // Use the time at which `step` requested the read as its start time. The engine and the driver share a clock.
-        let asked_of = self.engine.read_started_at().unwrap_or(asked);
+        let started_at = self.engine.read_started_at().unwrap_or_else(clock::now);
         let interfaces = self.engine.serving_interfaces().unwrap_or_default();
         runtime::spawn(async move {
             fault!(wait "loop.look");
             let result = cloud.read_routes(&interfaces, stamp).await;
-            let _ = events.send(Event::RoutesRead { asked: asked_of, result }).await;
+            let _ = events.send(Event::RoutesRead { asked: started_at, result }).await;
         });
     }
 
@@ -691,7 +698,7 @@ async fn wait_for_lease_end(gate: &Gate, permit: Permit) {
 mod tests {
     use super::*;
 
-    /// A reload calls `tunable` with the new configuration, but with the `LocalHostInfo` from startup.
+    /// A reload calls `reloadable_settings` with the new configuration, but with the `LocalHostInfo` from startup.
     #[test]
     fn a_reloaded_zone_replaces_the_initial_one() {
         let text = "cluster = 'edge'\nmember = 'az-a'\npeer.listen = '10.0.1.10:7400'\ntls.insecure = true\n\
@@ -699,6 +706,9 @@ mod tests {
                     members = [{ name = 'az-a', peer = '10.0.1.10:7400', zone = 'eu-west-1b' }]";
         let config = Config::parse(text.as_bytes(), "vipd.toml", None).expect("a configuration");
         let at_start = LocalHostInfo { zone: "eu-west-1a".into(), zone_id: None, eni: None };
-        assert_eq!(tunable(&config, &at_start).own_description.zone.as_deref(), Some("eu-west-1b"));
+        assert_eq!(
+            reloadable_settings(&config, &at_start).own_description.zone.as_deref(),
+            Some("eu-west-1b")
+        );
     }
 }

@@ -30,7 +30,7 @@ const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "veri
 /// A metric is invalid, or has the same name as another.
 #[derive(Debug, thiserror::Error)]
 #[error("a metric cannot be registered: {0}")]
-pub struct MetricsError(#[from] prometheus::Error);
+pub struct MetricRegistrationError(#[from] prometheus::Error);
 
 /// The ENA driver's statistics on security group connection tracking, for one interface.
 pub struct ConntrackAllowance {
@@ -71,21 +71,21 @@ pub struct Metrics {
 
 /// Returns histogram options with buckets that double from 1 ms to 8 s. This range covers a move within a region, which
 /// takes 10 ms to 1 s.
-fn histogram(name: &str, help: &str) -> Result<HistogramOpts, MetricsError> {
+fn histogram(name: &str, help: &str) -> Result<HistogramOpts, MetricRegistrationError> {
     Ok(HistogramOpts::new(name, help).buckets(exponential_buckets(0.001, 2.0, 14)?))
 }
 
 fn register<M: Collector + Clone + 'static>(
     registry: &Registry,
     metric: prometheus::Result<M>,
-) -> Result<M, MetricsError> {
+) -> Result<M, MetricRegistrationError> {
     let metric = metric?;
     registry.register(Box::new(metric.clone()))?;
     Ok(metric)
 }
 
 impl Metrics {
-    pub fn new() -> Result<Self, MetricsError> {
+    pub fn new() -> Result<Self, MetricRegistrationError> {
         let r = Registry::new();
         let counter = |name: &str, help: &str| register(&r, IntCounter::new(name, help));
         let build = register_gauges(&r, "vipd_build_info", "The version that runs", &["version"])?;
@@ -211,7 +211,7 @@ impl Metrics {
     }
 
     /// Renders all metrics and these gauges in the Prometheus text format.
-    pub fn render(&self, gauges: &[Gauge]) -> Result<String, MetricsError> {
+    pub fn render(&self, gauges: &[Gauge]) -> Result<String, MetricRegistrationError> {
         let shown = Registry::new();
         for Gauge { name, help, labels, samples } in gauges {
             let gauge = register(&shown, GaugeVec::new(Opts::new(*name, *help), labels))?;
@@ -230,7 +230,7 @@ fn register_counters(
     name: &str,
     help: &str,
     labels: &[&str],
-) -> Result<IntCounterVec, MetricsError> {
+) -> Result<IntCounterVec, MetricRegistrationError> {
     register(registry, IntCounterVec::new(Opts::new(name, help), labels))
 }
 
@@ -239,7 +239,7 @@ fn register_gauges(
     name: &str,
     help: &str,
     labels: &[&str],
-) -> Result<IntGaugeVec, MetricsError> {
+) -> Result<IntGaugeVec, MetricRegistrationError> {
     register(registry, IntGaugeVec::new(Opts::new(name, help), labels))
 }
 

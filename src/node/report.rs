@@ -12,12 +12,12 @@ use vipd_api::problem::NameList;
 use vipd_api::report::{declared, health, read_declared, read_disk, read_health};
 use vipd_api::{errors, notices, proto};
 use vipd_engine::decide::{
-    AwsReport, ForwardingReport, HaproxyReport, MemberReport, PeerContact, PeerReport, ProbedPorts,
-    RelayReport, RelayStatus, RequestFailureReport, RequestTally,
+    AwsReport, HaproxyRejectionReport, HaproxyReport, MemberReport, PeerConnectivity, PeerReport,
+    ProbedPorts, RelayDetailsReport, RelayReport, RelayStatus, RequestTally,
 };
 use vipd_model::{
-    EniId, Health, Incarnation, MemberDescription, Name, PortSet, ReleaseVersion, RouteKey, RouteResource,
-    ServiceCounts, Time, cut, millis, truncate,
+    ConnectionAndServerCounts, EniId, Health, Incarnation, MemberDescription, Name, PortSet, ReleaseVersion,
+    RouteKey, RouteResource, Time, cut, millis, truncate,
 };
 use vipd_net::ports::ADDRESSES_MAX;
 
@@ -84,7 +84,7 @@ fn has_same_parts(old: &proto::Member, new: &proto::Member) -> bool {
 }
 
 /// Adds the figures that `status` shows. [`read`] skips them, so they reach no member's engine.
-pub fn with_counts(mut member: proto::Member, counts: &ServiceCounts) -> proto::Member {
+pub fn with_counts(mut member: proto::Member, counts: &ConnectionAndServerCounts) -> proto::Member {
     member.connections = Some(counts.connections);
     let parts = member.declared.iter_mut().flat_map(|declared| &mut declared.parts);
     for backend in parts.filter(|part| part.is_backend()) {
@@ -170,7 +170,7 @@ fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> MemberReport {
         .partition(|(_, right)| right.allowed);
     let ago = |ms| at.before(Duration::from_millis(ms));
     let peer = PeerReport {
-        is_reachable: is_reachable,
+        is_reachable,
         has_exited: wire.peer_port_refuses,
         received_at: at,
         self_description: read_identity(wire),
@@ -292,7 +292,7 @@ fn write_backends(peer: &PeerReport, haproxy: &HaproxyReport) -> proto::Backends
     }
 }
 
-fn write_requests(requests: &RequestFailureReport) -> proto::Rejections {
+fn write_requests(requests: &HaproxyRejectionReport) -> proto::Rejections {
     let frontends = requests.failing_frontends.iter().take(REPORTED_FRONTENDS_MAX).map(|(name, tally)| {
         proto::FailingFrontend {
             name: cut(name, PROXY_NAME_MAX),
@@ -323,12 +323,12 @@ fn first_names(names: &[String], max: usize) -> Vec<String> {
     names.iter().take(max).map(|name| cut(name, PROXY_NAME_MAX)).collect()
 }
 
-fn read_requests(wire: proto::Rejections) -> RequestFailureReport {
+fn read_requests(wire: proto::Rejections) -> HaproxyRejectionReport {
     let frontends = wire.failing_frontends.into_iter().map(|frontend| {
         let answered = frontend.requests.saturating_sub(frontend.failed);
         (frontend.name, RequestTally { total: frontend.requests, answered })
     });
-    RequestFailureReport {
+    HaproxyRejectionReport {
         stays_full: wire.stays_full,
         delay: non_empty(&wire.delay),
         serves_nobody: wire.serves_nobody,
@@ -346,7 +346,7 @@ fn read_requests(wire: proto::Rejections) -> RequestFailureReport {
     }
 }
 
-fn write_contact((member, contact): (&Name, &PeerContact)) -> proto::Contact {
+fn write_contact((member, contact): (&Name, &PeerConnectivity)) -> proto::Contact {
     proto::Contact {
         member: member.to_string(),
         missed: contact.is_missed,
@@ -360,8 +360,8 @@ fn write_contact((member, contact): (&Name, &PeerContact)) -> proto::Contact {
     }
 }
 
-fn read_contact(wire: &proto::Contact) -> Option<(Name, PeerContact)> {
-    let contact = PeerContact {
+fn read_contact(wire: &proto::Contact) -> Option<(Name, PeerConnectivity)> {
+    let contact = PeerConnectivity {
         is_missed: wire.missed,
         serves: wire.serves,
         has_failed: wire.failed,
@@ -380,7 +380,7 @@ fn read_ports(ports: &[u32]) -> PortSet {
     ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect()
 }
 
-fn write_relay(relay: &RelayReport, forwarding: &ForwardingReport, now: Time) -> proto::RelayState {
+fn write_relay(relay: &RelayReport, forwarding: &RelayDetailsReport, now: Time) -> proto::RelayState {
     let state = proto::RelayState {
         problem: relay.problem.clone().unwrap_or_default(),
         unreached: to_strings(&relay.unreached),
@@ -414,7 +414,7 @@ fn read_relay(wire: &proto::RelayState) -> RelayReport {
     }
 }
 
-fn read_forwarding(wire: &proto::RelayState, at: Time) -> ForwardingReport {
+fn read_forwarding(wire: &proto::RelayState, at: Time) -> RelayDetailsReport {
     let until = wire.ends_in_s.map(|seconds| at + Duration::from_secs(seconds));
     let status = RelayStatus {
         remaining_connections: (wire.connections > 0).then_some((wire.connections, until)),
@@ -422,7 +422,7 @@ fn read_forwarding(wire: &proto::RelayState, at: Time) -> ForwardingReport {
         is_stalled: wire.handshakes_fail,
         forwards_to: wire.forwards_to().parse().ok(),
     };
-    ForwardingReport {
+    RelayDetailsReport {
         status,
         has_counted_connections: wire.counted,
         route_lag: wire.route_lag_ms.map(Duration::from_millis),

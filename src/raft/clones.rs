@@ -69,11 +69,11 @@ pub(super) struct CloneDetector {
     is_clone: AtomicBool,
     /// Wakes the task that holds the lifeline when `is_clone` has changed.
     changed: Notify,
-    hosts: Mutex<ObservedHosts>,
+    hosts: Mutex<CloneDetectorState>,
 }
 
 #[derive(Default)]
-struct ObservedHosts {
+struct CloneDetectorState {
     responders: BTreeMap<Incarnation, RespondingProcess>,
     /// The stray hosts, keyed by the member name that they use. Each entry includes the time of the host's last
     /// request.
@@ -235,7 +235,7 @@ fn is_successor(
     has_moved && resident.is_none_or(|resident| now.since(resident.request_sent_at) >= REPORT_TIMEOUT)
 }
 
-impl ObservedHosts {
+impl CloneDetectorState {
     /// Returns true if reports alternate between two hosts: the member's own host has reported since the last request
     /// from the stray at `source`.
     fn do_reports_alternate(

@@ -57,7 +57,7 @@ pub(super) fn is_term_plausible(own: u64, term: u64) -> bool {
 
 /// An error in converting between a protobuf message and an openraft value.
 #[derive(Debug, thiserror::Error)]
-pub enum CodecError {
+pub enum RaftCodecError {
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("{what} are {found}, more than {max}")]
@@ -88,40 +88,40 @@ pub enum CodecError {
 /// `from_proto` never panics, whatever the message contains.
 pub trait ProtoConvertible: Sized {
     type Message;
-    fn to_proto(&self) -> Result<Self::Message, CodecError>;
-    fn from_proto(message: Self::Message) -> Result<Self, CodecError>;
+    fn to_proto(&self) -> Result<Self::Message, RaftCodecError>;
+    fn from_proto(message: Self::Message) -> Result<Self, RaftCodecError>;
 }
 
-fn check_term_or_index(what: &'static str, found: u64) -> Result<u64, CodecError> {
-    if found > MAX_TERM_OR_INDEX { Err(CodecError::OutOfRange { what, found }) } else { Ok(found) }
+fn check_term_or_index(what: &'static str, found: u64) -> Result<u64, RaftCodecError> {
+    if found > MAX_TERM_OR_INDEX { Err(RaftCodecError::OutOfRange { what, found }) } else { Ok(found) }
 }
 
-fn check_count(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
-    if found > max { Err(CodecError::TooMany { what, found, max }) } else { Ok(()) }
+fn check_count(what: &'static str, found: usize, max: usize) -> Result<(), RaftCodecError> {
+    if found > max { Err(RaftCodecError::TooMany { what, found, max }) } else { Ok(()) }
 }
 
-fn check_size(what: &'static str, found: usize, max: usize) -> Result<(), CodecError> {
-    if found > max { Err(CodecError::TooLong { what, found, max }) } else { Ok(()) }
+fn check_size(what: &'static str, found: usize, max: usize) -> Result<(), RaftCodecError> {
+    if found > max { Err(RaftCodecError::TooLong { what, found, max }) } else { Ok(()) }
 }
 
 fn decode_required<T: ProtoConvertible>(
     what: &'static str,
     message: Option<T::Message>,
-) -> Result<T, CodecError> {
-    T::from_proto(message.ok_or(CodecError::Missing(what))?)
+) -> Result<T, RaftCodecError> {
+    T::from_proto(message.ok_or(RaftCodecError::Missing(what))?)
 }
 
-fn decode_optional<T: ProtoConvertible>(message: Option<T::Message>) -> Result<Option<T>, CodecError> {
+fn decode_optional<T: ProtoConvertible>(message: Option<T::Message>) -> Result<Option<T>, RaftCodecError> {
     message.map(T::from_proto).transpose()
 }
 
-fn encode_optional<T: ProtoConvertible>(value: &Option<T>) -> Result<Option<T::Message>, CodecError> {
+fn encode_optional<T: ProtoConvertible>(value: &Option<T>) -> Result<Option<T::Message>, RaftCodecError> {
     value.as_ref().map(T::to_proto).transpose()
 }
 
 /// Serializes `command` as JSON, and fails if it is too large for the log. Call this before proposing a command.
-pub fn encode_command(command: &LedgerCommand) -> Result<Vec<u8>, CodecError> {
-    let bytes = serde_json::to_vec(command).map_err(CodecError::Command)?;
+pub fn encode_command(command: &LedgerCommand) -> Result<Vec<u8>, RaftCodecError> {
+    let bytes = serde_json::to_vec(command).map_err(RaftCodecError::Command)?;
     check_size("a command", bytes.len(), MAX_COMMAND_BYTES)?;
     Ok(bytes)
 }
@@ -129,11 +129,11 @@ pub fn encode_command(command: &LedgerCommand) -> Result<Vec<u8>, CodecError> {
 impl ProtoConvertible for LogId {
     type Message = proto::LogId;
 
-    fn to_proto(&self) -> Result<proto::LogId, CodecError> {
+    fn to_proto(&self) -> Result<proto::LogId, RaftCodecError> {
         Ok(proto::LogId { term: self.leader_id.term, index: self.index })
     }
 
-    fn from_proto(message: proto::LogId) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::LogId) -> Result<Self, RaftCodecError> {
         let term = check_term_or_index("term", message.term)?;
         Ok(LogId::new_term_index(term, check_term_or_index("index", message.index)?))
     }
@@ -142,7 +142,7 @@ impl ProtoConvertible for LogId {
 impl ProtoConvertible for Vote {
     type Message = proto::RaftVote;
 
-    fn to_proto(&self) -> Result<proto::RaftVote, CodecError> {
+    fn to_proto(&self) -> Result<proto::RaftVote, RaftCodecError> {
         Ok(proto::RaftVote {
             term: self.leader_id.term,
             voted_for: self.leader_id.voted_for,
@@ -150,7 +150,7 @@ impl ProtoConvertible for Vote {
         })
     }
 
-    fn from_proto(message: proto::RaftVote) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::RaftVote) -> Result<Self, RaftCodecError> {
         let term = check_term_or_index("term", message.term)?;
         Ok(if message.committed {
             Vote::new_committed(term, message.voted_for)
@@ -163,7 +163,7 @@ impl ProtoConvertible for Vote {
 impl ProtoConvertible for Membership {
     type Message = proto::Membership;
 
-    fn to_proto(&self) -> Result<proto::Membership, CodecError> {
+    fn to_proto(&self) -> Result<proto::Membership, RaftCodecError> {
         let configs = self.get_joint_config();
         check_count("configurations", configs.len(), MAX_VOTER_SETS)?;
         check_count("nodes", self.nodes().count(), MAX_NODES)?;
@@ -175,7 +175,7 @@ impl ProtoConvertible for Membership {
         Ok(proto::Membership { configs: configs.iter().map(voters).collect(), nodes })
     }
 
-    fn from_proto(message: proto::Membership) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::Membership) -> Result<Self, RaftCodecError> {
         check_count("configurations", message.configs.len(), MAX_VOTER_SETS)?;
         check_count("nodes", message.nodes.len(), MAX_NODES)?;
         let mut nodes = BTreeMap::new();
@@ -187,21 +187,21 @@ impl ProtoConvertible for Membership {
             check_count("voters", config.ids.len(), MAX_NODES)?;
             let ids: BTreeSet<u64> = config.ids.into_iter().collect();
             if ids.is_empty() {
-                return Err(CodecError::NoVoters);
+                return Err(RaftCodecError::NoVoters);
             }
             if let Some(id) = ids.iter().find(|id| !nodes.contains_key(*id)) {
-                return Err(CodecError::VoterWithoutNode(*id));
+                return Err(RaftCodecError::VoterWithoutNode(*id));
             }
             configs.push(ids);
         }
-        Membership::new(configs, nodes).map_err(|_| CodecError::NoVoters)
+        Membership::new(configs, nodes).map_err(|_| RaftCodecError::NoVoters)
     }
 }
 
 impl ProtoConvertible for MembershipNode {
     type Message = proto::RaftNode;
 
-    fn to_proto(&self) -> Result<proto::RaftNode, CodecError> {
+    fn to_proto(&self) -> Result<proto::RaftNode, RaftCodecError> {
         check_lengths(self)?;
         Ok(proto::RaftNode {
             name: self.name.clone(),
@@ -213,7 +213,7 @@ impl ProtoConvertible for MembershipNode {
         })
     }
 
-    fn from_proto(message: proto::RaftNode) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::RaftNode) -> Result<Self, RaftCodecError> {
         let node = MembershipNode {
             name: message.name,
             peer: message.peer,
@@ -227,7 +227,7 @@ impl ProtoConvertible for MembershipNode {
     }
 }
 
-fn check_lengths(node: &MembershipNode) -> Result<(), CodecError> {
+fn check_lengths(node: &MembershipNode) -> Result<(), RaftCodecError> {
     check_size("a name", node.name.len(), MAX_TEXT_BYTES)?;
     check_size("an address", node.peer.len(), MAX_TEXT_BYTES)?;
     check_size("an address", node.admin.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
@@ -237,7 +237,7 @@ fn check_lengths(node: &MembershipNode) -> Result<(), CodecError> {
 impl ProtoConvertible for RaftLogEntry {
     type Message = proto::Entry;
 
-    fn to_proto(&self) -> Result<proto::Entry, CodecError> {
+    fn to_proto(&self) -> Result<proto::Entry, RaftCodecError> {
         use proto::entry::Payload;
         let payload = match &self.payload {
             EntryPayload::Blank => Payload::Blank(proto::Blank {}),
@@ -247,14 +247,14 @@ impl ProtoConvertible for RaftLogEntry {
         Ok(proto::Entry { log_id: Some(self.log_id.to_proto()?), payload: Some(payload) })
     }
 
-    fn from_proto(message: proto::Entry) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::Entry) -> Result<Self, RaftCodecError> {
         use proto::entry::Payload;
         let log_id = decode_required("an entry's place", message.log_id)?;
-        let payload = match message.payload.ok_or(CodecError::Missing("an entry's payload"))? {
+        let payload = match message.payload.ok_or(RaftCodecError::Missing("an entry's payload"))? {
             Payload::Blank(proto::Blank {}) => EntryPayload::Blank,
             Payload::Command(bytes) => {
                 check_size("a command", bytes.len(), MAX_COMMAND_BYTES)?;
-                let command = serde_json::from_slice(&bytes).map_err(CodecError::Command)?;
+                let command = serde_json::from_slice(&bytes).map_err(RaftCodecError::Command)?;
                 EntryPayload::Normal(command)
             }
             Payload::Membership(membership) => {
@@ -262,7 +262,7 @@ impl ProtoConvertible for RaftLogEntry {
                 // Refuse a membership that has no voter sets at all, because any set of nodes would then count as a
                 // quorum. That is even more dangerous than an empty voter set.
                 if membership.get_joint_config().is_empty() {
-                    return Err(CodecError::NoVoters);
+                    return Err(RaftCodecError::NoVoters);
                 }
                 EntryPayload::Membership(membership)
             }
@@ -273,14 +273,14 @@ impl ProtoConvertible for RaftLogEntry {
 
 /// Checks that the vote in a leader's message is committed. Otherwise openraft would mistake the sender of an
 /// uncommitted vote for an established leader.
-fn require_committed_vote(what: &'static str, vote: Vote) -> Result<Vote, CodecError> {
-    if vote.committed { Ok(vote) } else { Err(CodecError::WrongVoteKind { what, found: vote }) }
+fn require_committed_vote(what: &'static str, vote: Vote) -> Result<Vote, RaftCodecError> {
+    if vote.committed { Ok(vote) } else { Err(RaftCodecError::WrongVoteKind { what, found: vote }) }
 }
 
 impl ProtoConvertible for AppendEntriesRequest<TypeConfig> {
     type Message = proto::AppendRequest;
 
-    fn to_proto(&self) -> Result<proto::AppendRequest, CodecError> {
+    fn to_proto(&self) -> Result<proto::AppendRequest, RaftCodecError> {
         check_count("entries", self.entries.len(), MAX_ENTRIES)?;
         Ok(proto::AppendRequest {
             envelope: None,
@@ -291,7 +291,7 @@ impl ProtoConvertible for AppendEntriesRequest<TypeConfig> {
         })
     }
 
-    fn from_proto(message: proto::AppendRequest) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::AppendRequest) -> Result<Self, RaftCodecError> {
         check_count("entries", message.entries.len(), MAX_ENTRIES)?;
         let vote = require_committed_vote("an append", decode_required("an append's vote", message.vote)?)?;
         let prev_log_id: Option<LogId> = decode_optional(message.prev_log_id)?;
@@ -308,14 +308,14 @@ impl ProtoConvertible for AppendEntriesRequest<TypeConfig> {
             let id = entry.log_id;
             // Raft paper, section 5.3: a leader's log has no holes and its terms never decrease.
             if id.index != index || id.leader_id.term < term {
-                return Err(CodecError::NotConsecutive { found: id, expected: index });
+                return Err(RaftCodecError::NotConsecutive { found: id, expected: index });
             }
             term = id.leader_id.term;
             index = id.index + 1;
             entries.push(entry);
         }
         if term > vote.leader_id.term {
-            return Err(CodecError::OutOfRange { what: "term", found: term });
+            return Err(RaftCodecError::OutOfRange { what: "term", found: term });
         }
         let leader_commit = decode_optional(message.leader_commit)?;
         Ok(Self { vote, prev_log_id, entries, leader_commit })
@@ -350,17 +350,17 @@ impl AppendOutcome {
     pub(super) fn into_result(
         self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendResult<TypeConfig>, CodecError> {
+    ) -> Result<AppendResult<TypeConfig>, RaftCodecError> {
         let previous = request.prev_log_id;
         let mut sent = request.entries.iter().map(|entry| entry.log_id);
         match self {
             Self::Success => Ok(Ok(sent.next_back().or(previous))),
             Self::PartialSuccess(last) => {
                 let was_sent = last == previous || sent.any(|id| Some(id) == last);
-                if was_sent { Ok(Ok(last)) } else { Err(CodecError::EntryNotSent) }
+                if was_sent { Ok(Ok(last)) } else { Err(RaftCodecError::EntryNotSent) }
             }
             Self::Conflict => Ok(Err(AppendError::Conflict {
-                log_id: previous.ok_or(CodecError::EntryNotSent)?,
+                log_id: previous.ok_or(RaftCodecError::EntryNotSent)?,
                 hint: None,
             })),
             Self::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
@@ -372,7 +372,7 @@ impl AppendOutcome {
 impl ProtoConvertible for AppendOutcome {
     type Message = proto::AppendResponse;
 
-    fn to_proto(&self) -> Result<proto::AppendResponse, CodecError> {
+    fn to_proto(&self) -> Result<proto::AppendResponse, RaftCodecError> {
         use proto::append_response::Result as Answer;
         let result = match self {
             Self::Success => Answer::Success(proto::Blank {}),
@@ -385,9 +385,9 @@ impl ProtoConvertible for AppendOutcome {
         Ok(proto::AppendResponse { result: Some(result), ..Default::default() })
     }
 
-    fn from_proto(message: proto::AppendResponse) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::AppendResponse) -> Result<Self, RaftCodecError> {
         use proto::append_response::Result as Answer;
-        Ok(match message.result.ok_or(CodecError::Missing("an append's result"))? {
+        Ok(match message.result.ok_or(RaftCodecError::Missing("an append's result"))? {
             Answer::Success(proto::Blank {}) => Self::Success,
             Answer::Partial(partial) => Self::PartialSuccess(decode_optional(partial.log_id)?),
             Answer::Conflict(proto::Blank {}) => Self::Conflict,
@@ -402,7 +402,7 @@ impl ProtoConvertible for AppendOutcome {
 impl ProtoConvertible for VoteRequest<TypeConfig> {
     type Message = proto::VoteRequest;
 
-    fn to_proto(&self) -> Result<proto::VoteRequest, CodecError> {
+    fn to_proto(&self) -> Result<proto::VoteRequest, RaftCodecError> {
         Ok(proto::VoteRequest {
             envelope: None,
             vote: Some(self.vote.to_proto()?),
@@ -412,12 +412,12 @@ impl ProtoConvertible for VoteRequest<TypeConfig> {
         })
     }
 
-    fn from_proto(message: proto::VoteRequest) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::VoteRequest) -> Result<Self, RaftCodecError> {
         let vote: Vote = decode_required("a candidate's vote", message.vote)?;
         // Refuse a committed vote from a candidate. Storing it would record the candidate as the leader without an
         // election.
         if vote.committed {
-            return Err(CodecError::WrongVoteKind { what: "a candidate", found: vote });
+            return Err(RaftCodecError::WrongVoteKind { what: "a candidate", found: vote });
         }
         Ok(Self::new(vote, decode_optional(message.last_log_id)?))
     }
@@ -426,7 +426,7 @@ impl ProtoConvertible for VoteRequest<TypeConfig> {
 impl ProtoConvertible for VoteResponse<TypeConfig> {
     type Message = proto::VoteResponse;
 
-    fn to_proto(&self) -> Result<proto::VoteResponse, CodecError> {
+    fn to_proto(&self) -> Result<proto::VoteResponse, RaftCodecError> {
         Ok(proto::VoteResponse {
             vote: Some(self.vote.to_proto()?),
             granted: self.vote_granted,
@@ -435,7 +435,7 @@ impl ProtoConvertible for VoteResponse<TypeConfig> {
         })
     }
 
-    fn from_proto(message: proto::VoteResponse) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::VoteResponse) -> Result<Self, RaftCodecError> {
         Ok(Self {
             vote: decode_required("a voter's vote", message.vote)?,
             vote_granted: message.granted,
@@ -471,7 +471,7 @@ fn count_command_values(entry: &proto::Entry) -> usize {
 }
 
 /// Checks the lengths of the ledger's lists. A ledger built by applying log entries never exceeds these limits.
-fn check_ledger_limits(ledger: &Ledger) -> Result<(), CodecError> {
+fn check_ledger_limits(ledger: &Ledger) -> Result<(), RaftCodecError> {
     check_count("past moves", ledger.moves.len(), MOVES_KEPT)?;
     check_count("removed members", ledger.removed.len(), REMOVED_KEPT)?;
     check_count("members", ledger.members.len(), MAX_NODES)?;
@@ -491,12 +491,12 @@ pub struct SnapshotMessage {
 
 impl SnapshotMessage {
     /// Decodes a snapshot received from a leader. Returns the leader's vote and the snapshot.
-    pub fn from_leader(message: proto::SnapshotRequest) -> Result<(Vote, Self), CodecError> {
+    pub fn from_leader(message: proto::SnapshotRequest) -> Result<(Vote, Self), RaftCodecError> {
         // Apply this limit only to snapshots received from a leader. The local store must be able to read back any
         // ledger that it has saved.
         check_count("a ledger's values", count_json_values(&message.data), MAX_LEDGER_VALUES)?;
         let push = Self::from_proto(message)?;
-        let vote = push.vote.ok_or(CodecError::Missing("a snapshot's vote"))?;
+        let vote = push.vote.ok_or(RaftCodecError::Missing("a snapshot's vote"))?;
         Ok((require_committed_vote("a snapshot", vote)?, push))
     }
 }
@@ -504,7 +504,7 @@ impl SnapshotMessage {
 impl ProtoConvertible for SnapshotMessage {
     type Message = proto::SnapshotRequest;
 
-    fn to_proto(&self) -> Result<proto::SnapshotRequest, CodecError> {
+    fn to_proto(&self) -> Result<proto::SnapshotRequest, RaftCodecError> {
         check_size("a snapshot", self.data.len(), MAX_SNAPSHOT_BYTES)?;
         let last = &self.meta.last_membership;
         Ok(proto::SnapshotRequest {
@@ -517,17 +517,17 @@ impl ProtoConvertible for SnapshotMessage {
         })
     }
 
-    fn from_proto(message: proto::SnapshotRequest) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::SnapshotRequest) -> Result<Self, RaftCodecError> {
         check_size("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
         // Validate the ledger now, because a parse error during the snapshot's installation would terminate this
         // process.
-        let ledger: Ledger = serde_json::from_slice(&message.data).map_err(CodecError::Ledger)?;
+        let ledger: Ledger = serde_json::from_slice(&message.data).map_err(RaftCodecError::Ledger)?;
         check_ledger_limits(&ledger)?;
         let last_log_id: Option<LogId> = decode_optional(message.last_log_id)?;
         let place: Option<LogId> = decode_optional(message.membership_log_id)?;
         let membership: Membership = decode_required("a snapshot's membership", message.membership)?;
         if place.is_some() == membership.get_joint_config().is_empty() || place > last_log_id {
-            return Err(CodecError::MembershipLogIdMismatch);
+            return Err(RaftCodecError::MembershipLogIdMismatch);
         }
         let last_membership = StoredMembership::new(place, membership);
         Ok(Self {
@@ -541,11 +541,11 @@ impl ProtoConvertible for SnapshotMessage {
 impl ProtoConvertible for SnapshotResponse<TypeConfig> {
     type Message = proto::SnapshotResponse;
 
-    fn to_proto(&self) -> Result<proto::SnapshotResponse, CodecError> {
+    fn to_proto(&self) -> Result<proto::SnapshotResponse, RaftCodecError> {
         Ok(proto::SnapshotResponse { vote: Some(self.vote.to_proto()?) })
     }
 
-    fn from_proto(message: proto::SnapshotResponse) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::SnapshotResponse) -> Result<Self, RaftCodecError> {
         Ok(Self::new(decode_required("a receiver's vote", message.vote)?))
     }
 }
@@ -553,7 +553,7 @@ impl ProtoConvertible for SnapshotResponse<TypeConfig> {
 impl ProtoConvertible for TransferLeaderRequest<TypeConfig> {
     type Message = proto::TransferRequest;
 
-    fn to_proto(&self) -> Result<proto::TransferRequest, CodecError> {
+    fn to_proto(&self) -> Result<proto::TransferRequest, RaftCodecError> {
         Ok(proto::TransferRequest {
             envelope: None,
             from_leader: Some(self.from_leader().to_proto()?),
@@ -563,7 +563,7 @@ impl ProtoConvertible for TransferLeaderRequest<TypeConfig> {
         })
     }
 
-    fn from_proto(message: proto::TransferRequest) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::TransferRequest) -> Result<Self, RaftCodecError> {
         let from =
             require_committed_vote("a transfer", decode_required("a transfer's vote", message.from_leader)?)?;
         Ok(Self::new(from, message.to, decode_optional(message.last_log_id)?))
@@ -589,7 +589,7 @@ impl From<TransferLeaderResponse<TypeConfig>> for TransferAcceptance {
 impl ProtoConvertible for TransferAcceptance {
     type Message = proto::TransferResponse;
 
-    fn to_proto(&self) -> Result<proto::TransferResponse, CodecError> {
+    fn to_proto(&self) -> Result<proto::TransferResponse, RaftCodecError> {
         let refused = match self {
             Self::Accepted => String::new(),
             Self::Refused(reason) => reason.clone(),
@@ -597,7 +597,7 @@ impl ProtoConvertible for TransferAcceptance {
         Ok(proto::TransferResponse { refused })
     }
 
-    fn from_proto(message: proto::TransferResponse) -> Result<Self, CodecError> {
+    fn from_proto(message: proto::TransferResponse) -> Result<Self, RaftCodecError> {
         // The reason is a one-line message for humans, so this limit is ample.
         check_size("a reason", message.refused.len(), 4096)?;
         if message.refused.is_empty() {

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::SharedRaftState;
 use super::types::{LogId, Raft, Vote};
-use crate::store::{AppliedLedger, DurableState, StoreError};
+use crate::store::{AppliedLedger, DurableMemberState, StoreError};
 use vipd_api::problem::NameList;
 use vipd_api::proto;
 use vipd_engine::ledger::Ledger;
@@ -76,16 +76,19 @@ impl LedgerRebuild {
     }
 }
 
-struct DropLogOutcome {
+struct RaftLogDropOutcome {
     /// Why the ledger could not be set aside. A full disk must not prevent the rebuild.
     ledger_error: Option<io::Error>,
 }
 
 /// Sets `ledger` aside, and only then marks the log as dropped. In the other order, a crash in between would lose the ledger.
-fn drop_log(store: &dyn DurableState, ledger: Option<&Ledger>) -> Result<DropLogOutcome, StoreError> {
+fn drop_log(
+    store: &dyn DurableMemberState,
+    ledger: Option<&Ledger>,
+) -> Result<RaftLogDropOutcome, StoreError> {
     let ledger_error = ledger.and_then(|ledger| store.set_ledger_aside(ledger).err());
     store.drop_log()?;
-    Ok(DropLogOutcome { ledger_error })
+    Ok(RaftLogDropOutcome { ledger_error })
 }
 
 /// Describes how the orders and the members differ. An operator may have changed either ledger since the histories have split.
@@ -311,7 +314,7 @@ mod tests {
     /// If this fails, raise `CHECKSUM_VERSION`. The log has more moves than the ledger keeps.
     #[test]
     fn the_checksum_of_a_log_is_pinned() {
-        let phases = serde_json::to_value(vipd_engine::ledger::MovePhases::default()).unwrap();
+        let phases = serde_json::to_value(vipd_engine::ledger::MovePhaseDurations::default()).unwrap();
         let moves = (1..=300_u64).flat_map(|term| {
             let member = ["a", "b", "c"][term as usize % 3];
             let epoch = 2 * term - 1;

@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::codec::{AppendOutcome, ProtoConvertible, SnapshotMessage, TransferAcceptance};
 use super::form::FoundingRecord;
-use super::reports::ReportExchange;
+use super::reports::MemberReportExchange;
 use super::types::TypeConfig;
 use vipd_api::proto;
 use vipd_api::unpack;
@@ -50,7 +50,7 @@ pub fn peer(data: &[u8]) -> Option<Said> {
             let report = taken::<proto::ReportRequest>(bytes)?;
             group(&report.envelope?.group);
             let member = report.member?;
-            let reports = ReportExchange::default();
+            let reports = MemberReportExchange::default();
             reports.exchange(member.clone()).ok()?;
             return Some(Said::Report(member));
         }

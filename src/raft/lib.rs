@@ -57,7 +57,7 @@ use tokio::sync::{Notify, mpsc, watch};
 pub use clones::{StrayHost, StrayHostKind};
 pub use delegated::{DelegatedRequest, DelegationError, OperatorIdentity};
 pub use lifeline::{LifelineAcceptor, LifelineEnd, OpenLifeline};
-pub use reports::{REPORT_MAX_BYTES, ReceivedReports, ReportExchange, truncate_report};
+pub use reports::{MemberReportExchange, REPORT_MAX_BYTES, ReceivedReports, truncate_report};
 pub use serve::PeerService;
 
 use self::clones::CloneDetector;
@@ -72,7 +72,7 @@ use self::links::PeerConnectionPool;
 pub use self::lost_data::DataLossKind;
 use self::lost_data::DataLossTracker;
 use self::quarantine::Quarantine;
-use self::store::{AppliedLedger, DurableState, LedgerStateMachine, StoreError};
+use self::store::{AppliedLedger, DurableMemberState, LedgerStateMachine, StoreError};
 use self::types::{MembershipNode, Raft, TypeConfig};
 use vipd_api::proto;
 use vipd_config::{Config, MemberDescription, RaftTiming};
@@ -126,12 +126,12 @@ pub struct SharedRaftState {
     configured_members: Vec<MemberDescription>,
     lease_ms: u64,
     round_trip_limit: Duration,
-    store: Arc<dyn DurableState>,
+    store: Arc<dyn DurableMemberState>,
     raft: OnceLock<Raft>,
     connections: PeerConnectionPool,
     gate: Arc<Gate>,
     events: mpsc::Sender<Event>,
-    reports: ReportExchange,
+    reports: MemberReportExchange,
     contact_times: RaftContactTimes,
     /// This member's promise to the leader not to vote for another candidate.
     promise: Mutex<Promise>,
@@ -240,7 +240,7 @@ pub struct StartingConsensus<S> {
     state_machine: LedgerStateMachine,
 }
 
-impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> {
+impl<S: RaftLogStorage<TypeConfig> + DurableMemberState + Clone> StartingConsensus<S> {
     /// Prepares this member to start Raft. It connects to the other members through `dial`, and sends events such as
     /// acknowledged appends to `events`.
     pub fn new(
@@ -262,7 +262,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
         events: mpsc::Sender<Event>,
         renewal: ConnectionRenewalAges,
     ) -> Result<Self, RaftStartError> {
-        let store: Arc<dyn DurableState> = Arc::new(log.clone());
+        let store: Arc<dyn DurableMemberState> = Arc::new(log.clone());
         let state_machine = LedgerStateMachine::new(Arc::clone(&store))?;
         let greeting = proto::HelloRequest {
             cluster: config.cluster.to_string(),
@@ -282,7 +282,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> StartingConsensus<S> 
             connections: PeerConnectionPool::new(dial, greeting, renewal),
             gate,
             events,
-            reports: ReportExchange::default(),
+            reports: MemberReportExchange::default(),
             contact_times: RaftContactTimes::new(config.timing.election_min),
             promise: Mutex::default(),
             lifelines: LifelineRegistry::default(),
@@ -424,7 +424,7 @@ impl Consensus {
     }
 
     /// Returns this member's own report and the reports received from the other members.
-    pub fn reports(&self) -> &ReportExchange {
+    pub fn reports(&self) -> &MemberReportExchange {
         &self.shared.reports
     }
 

@@ -189,7 +189,7 @@ impl LifelineAcceptor {
         let UnconfirmedLifeline { mut wire, from } = greeted;
         // Duplicate the descriptor before sending `CONFIRMATION_BYTE`. From then on, this end sends a FIN only if the process exits.
         let kept = match wire.tcp().as_fd().try_clone_to_owned() {
-            Ok(kept) => LeakedSocket(ManuallyDrop::new(kept)),
+            Ok(kept) => LifelineSocketKeeper(ManuallyDrop::new(kept)),
             Err(error) => return tracing::warn!(%error, "a lifeline cannot be held"),
         };
         if let Err(error) = enable_keepalive(&kept) {
@@ -245,18 +245,18 @@ async fn send_confirmation(wire: &mut MaybeTlsStream) -> io::Result<()> {
 
 /// A duplicate descriptor of a connection (close-on-exec). Dropping this value leaks the descriptor on purpose. The
 /// peer therefore sees no FIN until this process exits, whatever happens to the task or to the whole runtime.
-struct LeakedSocket(ManuallyDrop<OwnedFd>);
+struct LifelineSocketKeeper(ManuallyDrop<OwnedFd>);
 
 /// Enables TCP keepalive, so that the kernel detects a dead peer.
-fn enable_keepalive(line: &LeakedSocket) -> io::Result<()> {
-    let LeakedSocket(fd) = line;
+fn enable_keepalive(line: &LifelineSocketKeeper) -> io::Result<()> {
+    let LifelineSocketKeeper(fd) = line;
     sockopt::set_tcp_keepidle(&**fd, KEEPALIVE_IDLE_TIME)?;
     sockopt::set_tcp_keepintvl(&**fd, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(&**fd, KEEPALIVE_PROBES)?;
     Ok(sockopt::set_socket_keepalive(&**fd, true)?)
 }
 
-impl LeakedSocket {
+impl LifelineSocketKeeper {
     /// Closes this descriptor, and makes the kernel reset the connection when its last descriptor is closed.
     fn reset(self) {
         let fd = ManuallyDrop::into_inner(self.0);

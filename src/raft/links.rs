@@ -23,7 +23,7 @@ use vipd_api::proto;
 use vipd_model::Time;
 use vipd_runtime::{self as runtime, causes, clock};
 use vipd_transport::conn::max_age::AgeLimitedStream;
-use vipd_transport::tls::{ClusterTransport, ExpectedPeer, TransportConnectError};
+use vipd_transport::tls::{ExpectedPeer, TransportConnectError, TransportSecurity};
 
 /// A channel is discarded after this time without a response. After a partition, waiting for TCP's retransmission would
 /// delay recovery by several seconds.
@@ -153,18 +153,18 @@ pub trait PeerDialer: Send + Sync + 'static {
 /// on its first request, and reconnects if the connection is lost.
 #[derive(Debug)]
 pub struct GrpcDialer {
-    transport: ClusterTransport,
+    transport: TransportSecurity,
     /// The age at which this end closes a gRPC connection.
     closing_age: Duration,
 }
 
 impl GrpcDialer {
-    pub fn new(transport: ClusterTransport) -> Self {
+    pub fn new(transport: TransportSecurity) -> Self {
         Self::with_closing_age(transport, CLOSING_AGE)
     }
 
     /// Like [`new`](Self::new), but closes connections when they reach the age `closing_age`.
-    pub fn with_closing_age(transport: ClusterTransport, closing_age: Duration) -> Self {
+    pub fn with_closing_age(transport: TransportSecurity, closing_age: Duration) -> Self {
         Self { transport, closing_age }
     }
 }
@@ -244,11 +244,11 @@ struct PooledPeerConnection {
     /// When to close this connection, even if no replacement could be opened.
     close_at: Time,
     /// The certificates that both ends had at their last exchange of reports.
-    certificates: Option<ConnectionCertificateIds>,
+    certificates: Option<ConnectionCertificateValidities>,
 }
 
 /// The start and the end of the validity of two members' certificates. They change when a certificate is replaced.
-pub(super) type ConnectionCertificateIds = [(String, Option<String>); 2];
+pub(super) type ConnectionCertificateValidities = [(String, Option<String>); 2];
 
 impl PeerConnectionPool {
     pub(super) fn new(
@@ -346,7 +346,7 @@ impl PeerConnectionPool {
 
     /// Replaces the connection to `address` soon if either end has a new certificate. The old certificate may be revoked
     /// next, or its CA removed. That would end the connection, and the next heartbeat would wait for a handshake.
-    pub(super) fn note_certificates(&self, address: &str, certificates: ConnectionCertificateIds) {
+    pub(super) fn note_certificates(&self, address: &str, certificates: ConnectionCertificateValidities) {
         let mut slots = self.by_address.lock();
         let Some(slot) = slots.get_mut(address) else { return };
         if slot.certificates.as_ref().is_some_and(|before| *before != certificates) {

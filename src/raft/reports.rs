@@ -37,7 +37,7 @@ fn missed_members(report: &proto::Member) -> impl Iterator<Item = &String> {
 
 /// Holds this member's own report, and the latest report from each other member.
 #[derive(Debug, Default)]
-pub struct ReportExchange {
+pub struct MemberReportExchange {
     /// The most recent round-trip times to each member, in milliseconds.
     recent_round_trips: Mutex<BTreeMap<Name, VecDeque<f64>>>,
     own_report: Mutex<proto::Member>,
@@ -46,7 +46,7 @@ pub struct ReportExchange {
     pub secrets: TunnelSecrets,
 }
 
-impl ReportExchange {
+impl MemberReportExchange {
     /// Replaces this member's report. The report is sent at once if `is_news` holds for the old one and the new one.
     pub fn set_own_report(&self, mine: proto::Member, is_news: fn(&proto::Member, &proto::Member) -> bool) {
         let mine = truncate_report(mine);
@@ -132,7 +132,7 @@ impl ReportExchange {
     }
 }
 
-impl ReportExchange {
+impl MemberReportExchange {
     /// Records a round trip. Returns the shortest of the last `RECENT_ROUND_TRIPS` round trips, once there are that many.
     fn record_round_trip(&self, name: &Name, took: Duration) -> Option<f64> {
         let mut recent = self.recent_round_trips.lock();
@@ -289,7 +289,7 @@ mod tests {
     fn a_late_response_replaces_no_newer_report() {
         let report = |stopping| proto::Member { name: "az-b".into(), stopping, ..proto::Member::default() };
         for (took, is_replaced) in [(Duration::from_mins(1), false), (Duration::ZERO, true)] {
-            let reports = ReportExchange::default();
+            let reports = MemberReportExchange::default();
             reports.exchange(report(true)).unwrap();
             reports.store_report(report(false), Some(took)).unwrap();
             let (_, kept) = reports.watch_received().borrow().values().next().cloned().unwrap();
@@ -300,7 +300,7 @@ mod tests {
     /// A process that stalls for half a second delays only one round trip, which must not look like a slow network.
     #[test]
     fn fault_29_one_slow_round_trip_is_ignored() {
-        let reports = ReportExchange::default();
+        let reports = MemberReportExchange::default();
         let name: Name = "az-b".parse().unwrap();
         let took = |ms: u64| {
             let theirs = proto::Member { name: name.to_string(), ..proto::Member::default() };

@@ -6,7 +6,7 @@ use openraft::type_config::TypeConfigExt as _;
 
 use super::store::RaftStore;
 use super::*;
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 /// Returns az-a, a member of a group of two, and its temporary directory.
 pub(super) fn starting(
@@ -33,7 +33,7 @@ pub(super) fn starting(
 #[tokio::test]
 async fn openraft_has_the_fences_settings() {
     let (events, _) = mpsc::channel(1);
-    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(TransportSecurity::Insecure)), events);
     let set = build_raft_config(&starting.shared, &starting.timing, ENTRIES_PER_SNAPSHOT).unwrap();
     assert_eq!(set.enable_leader_restore, Some(false), "hole 2");
     assert!(!set.enable_elect, "hole 2: the quarantine turns it on");
@@ -50,7 +50,7 @@ async fn openraft_has_the_fences_settings() {
 #[tokio::test]
 async fn hello_reports_founded_before_raft_starts() {
     let (events, _) = mpsc::channel(1);
-    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+    let (starting, _dir) = starting(Arc::new(GrpcDialer::new(TransportSecurity::Insecure)), events);
     assert!(!starting.shared.hello_response().founded);
     let (saved, is_saved) = types::TypeConfig::oneshot();
     let first =

@@ -13,7 +13,7 @@ use vipd_config::file::FileVersion;
 use vipd_config::{ActiveConfig, Config};
 use vipd_model::WallMs;
 use vipd_runtime::{background, clock};
-use vipd_transport::tls::{ClusterTransport, TlsCredentials, TlsFilePaths};
+use vipd_transport::tls::{TlsCredentials, TlsFilePaths, TransportSecurity};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,7 @@ pub async fn watch(
     credentials: Option<Arc<TlsCredentials>>,
     in_force: watch::Sender<ActiveConfig>,
 ) {
-    let mut valid: Option<ValidatedFiles> = None;
+    let mut valid: Option<ValidatedStartupFiles> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let path = path.clone();
@@ -67,12 +67,12 @@ fn take_changed(credentials: &TlsCredentials) {
 }
 
 /// The files with which vipd would start, and the period in which their certificates are valid.
-struct ValidatedFiles {
+struct ValidatedStartupFiles {
     files: Vec<(PathBuf, Option<FileVersion>)>,
     period: Option<(WallMs, WallMs)>,
 }
 
-impl ValidatedFiles {
+impl ValidatedStartupFiles {
     fn still_holds(&self) -> bool {
         self.files.iter().all(|(path, version)| version.is_some() && FileVersion::of(path) == *version)
             && self.period.is_none_or(|(from, until)| (from..until).contains(&clock::wall()))
@@ -80,7 +80,7 @@ impl ValidatedFiles {
 }
 
 /// Returns why vipd would not start with the configuration at `path`.
-fn validate(path: &Path, running: Option<&TlsCredentials>) -> Result<ValidatedFiles, String> {
+fn validate(path: &Path, running: Option<&TlsCredentials>) -> Result<ValidatedStartupFiles, String> {
     let mut files = vec![settled_version(path)];
     let config = Config::load(path).map_err(|error| error.to_string())?;
     files.extend(
@@ -88,9 +88,9 @@ fn validate(path: &Path, running: Option<&TlsCredentials>) -> Result<ValidatedFi
     );
     let period = match (TlsFilePaths::of(&config.tls), running) {
         (Some(tls), Some(running)) => running.check_start(tls, &config).map(Some),
-        _ => ClusterTransport::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
+        _ => TransportSecurity::of_member(&config).map(|next| next.credentials().map(|next| next.validity())),
     };
-    Ok(ValidatedFiles { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
+    Ok(ValidatedStartupFiles { files, period: period.map_err(|error| format!("{error}; {}", error.next()))? })
 }
 
 /// A file that has just changed may change again unnoticed, so it gets no version, and is read once more.

@@ -24,7 +24,7 @@ use vipd_net::request::{ask, find_interface};
 use vipd_node::memory::disable_core_dumps;
 use vipd_raft::store::StoreError;
 use vipd_transport::conn::socket::UnixSocketAuthenticator;
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 use phases::{SelfRestartRequest, run};
 use place::VipInsideVpcError;
@@ -85,7 +85,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let load = || ClusterTransport::of_member(&config);
+    let load = || TransportSecurity::of_member(&config);
     let transport = match if args.check { load() } else { wait::for_files(load, &mut has_waited) } {
         Ok(transport) => transport,
         Err(error) => {

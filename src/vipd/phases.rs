@@ -21,7 +21,7 @@ use vipd_doctor_service::{Doctor, Ec2Context};
 use vipd_engine::decide::{Engine, Event, Gate, PortProbePlan, PortProbeView, StepTime, StopScope};
 use vipd_health as health;
 use vipd_model::route::UnmanagedRoute;
-use vipd_model::{ServiceCounts, Vip};
+use vipd_model::{ConnectionAndServerCounts, Vip};
 use vipd_net::ports::KernelPortProber;
 use vipd_net::{RoutingLoopGuard, may_configure};
 use vipd_node::driver::{DriverAdapters, DriverInputs, EVENTS_MAX, EngineDriver, QUERIES_MAX, settings};
@@ -37,7 +37,7 @@ use vipd_node::timeline::{self, EventTimeline};
 use vipd_raft::store::RaftStore;
 use vipd_raft::{Consensus, GrpcDialer, StartingConsensus};
 use vipd_runtime::clock;
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 use vipd_vpc::ec2::Ec2Client;
 use vipd_vpc::{Ec2RequestStamp, notices, own_interface, unmanaged, warm};
 
@@ -54,7 +54,7 @@ pub struct SelfRestartRequest;
 pub async fn run(
     path: PathBuf,
     config: Config,
-    transport: ClusterTransport,
+    transport: TransportSecurity,
     log: log::LogFilterHandle,
     log_queue: &log::LogQueue,
 ) -> anyhow::Result<()> {
@@ -75,7 +75,7 @@ pub async fn run(
 async fn start_and_serve(
     path: PathBuf,
     config: Config,
-    transport: ClusterTransport,
+    transport: TransportSecurity,
     log: log::LogFilterHandle,
     log_queue: &log::LogQueue,
     stop: &mut StopSignals,
@@ -171,7 +171,7 @@ struct Daemon {
     /// The configuration as loaded at startup. Reloads do not change it.
     config: Arc<Config>,
     active_config: watch::Sender<ActiveConfig>,
-    transport: ClusterTransport,
+    transport: TransportSecurity,
     systemd: SystemdNotifier,
     host_wait: wait::HostResourceWait,
     loop_counter: EventLoopCounter,
@@ -193,12 +193,12 @@ struct DriverQueues {
 }
 
 /// The local components that start before this member has found its cluster.
-struct HostComponents {
+struct EarlyStartupComponents {
     addresses: KernelVipInterface,
     present: watch::Receiver<BTreeSet<Vip>>,
     loops: RoutingLoopGuard,
     doctor: Arc<Doctor>,
-    counts: watch::Receiver<Option<ServiceCounts>>,
+    counts: watch::Receiver<Option<ConnectionAndServerCounts>>,
 }
 
 struct ClusterHandles {
@@ -210,7 +210,7 @@ struct ClusterHandles {
 impl Daemon {
     fn new(
         config: Config,
-        transport: ClusterTransport,
+        transport: TransportSecurity,
         systemd: SystemdNotifier,
         host_wait: wait::HostResourceWait,
         log_queue: &log::LogQueue,
@@ -286,7 +286,7 @@ impl Daemon {
         &self,
         starting: &StartingConsensus<RaftStore>,
         metrics_problem: MetricsPortProblem,
-    ) -> anyhow::Result<HostComponents> {
+    ) -> anyhow::Result<EarlyStartupComponents> {
         let vip = &self.config.vip;
         let open =
             async || KernelVipInterface::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await;
@@ -320,7 +320,7 @@ impl Daemon {
         if self.config.metrics_listen.is_some() {
             tokio::spawn(ena::export(self.metrics.clone()));
         }
-        Ok(HostComponents { addresses, present, loops, doctor, counts })
+        Ok(EarlyStartupComponents { addresses, present, loops, doctor, counts })
     }
 
     /// Notifies systemd that vipd is ready. vipd does not wait for the cluster first, because the other members may start
@@ -455,7 +455,7 @@ impl Daemon {
     async fn serve(
         self,
         DriverQueues { events, queries }: DriverQueues,
-        HostComponents { addresses, present, loops, doctor, counts }: HostComponents,
+        EarlyStartupComponents { addresses, present, loops, doctor, counts }: EarlyStartupComponents,
         ClusterHandles { local_host, cloud, consensus }: ClusterHandles,
         unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
         path: &Path,

@@ -27,10 +27,10 @@ pub struct StopSignals {
     interrupt: Signal,
     /// SIGPWR has arrived, and [`Self::received`] has not returned it yet.
     is_shutdown_pending: bool,
-    rejoin_wait: Option<RejoinWait>,
+    rejoin_wait: Option<ShutdownRejoinWait>,
 }
 
-struct RejoinWait {
+struct ShutdownRejoinWait {
     readiness: watch::Receiver<MemberReadiness>,
     deadline: Instant,
 }
@@ -49,7 +49,7 @@ impl StopSignals {
     /// Makes a shutdown of the host wait until this member is in service. After a restart, routes still lead to this
     /// host, and the member can hand them over only when it has a majority and the others' reports again.
     pub fn defer_shutdown_until_in_service(&mut self, readiness: watch::Receiver<MemberReadiness>) {
-        self.rejoin_wait = Some(RejoinWait { readiness, deadline: Instant::now() + REJOIN_WAIT });
+        self.rejoin_wait = Some(ShutdownRejoinWait { readiness, deadline: Instant::now() + REJOIN_WAIT });
     }
 
     /// Waits for the next signal. No signal is lost if the future is dropped.
@@ -68,7 +68,7 @@ impl StopSignals {
             }
             self.is_shutdown_pending = true;
         }
-        if let Some(RejoinWait { readiness, deadline }) = &mut self.rejoin_wait {
+        if let Some(ShutdownRejoinWait { readiness, deadline }) = &mut self.rejoin_wait {
             let _ = timeout_at(*deadline, readiness.wait_for(|member| member.not_in_service.is_none())).await;
         }
         self.is_shutdown_pending = false;

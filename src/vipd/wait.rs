@@ -38,11 +38,11 @@ const HOST_WAIT: Duration = Duration::from_secs(8);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An error type that can indicate a missing file, which may not have been written yet.
-pub trait MissingFileError: std::fmt::Display {
+pub trait MaybeMissingFile: std::fmt::Display {
     fn is_missing_file(&self) -> bool;
 }
 
-impl MissingFileError for ConfigError {
+impl MaybeMissingFile for ConfigError {
     /// True if `vipd.toml` is missing, or if its only mistakes are missing TLS files. Waiting would not fix any other
     /// mistake.
     fn is_missing_file(&self) -> bool {
@@ -60,7 +60,7 @@ fn is_missing_tls_file(mistake: &ConfigMistake) -> bool {
     }
 }
 
-impl MissingFileError for TlsLoadError {
+impl MaybeMissingFile for TlsLoadError {
     fn is_missing_file(&self) -> bool {
         matches!(self, Self::Unreadable { source, .. } if source.kind() == ErrorKind::NotFound)
     }
@@ -72,14 +72,14 @@ pub fn is_under_systemd() -> bool {
 
 /// Returns true if restarting vipd may help, because the missing file may still appear. The caller uses this to choose
 /// the exit code: systemd restarts vipd after a general failure, but not after a configuration error.
-pub fn may_succeed_later(error: &impl MissingFileError) -> bool {
+pub fn may_succeed_later(error: &impl MaybeMissingFile) -> bool {
     is_under_systemd() && error.is_missing_file()
 }
 
 /// Calls `load`, and retries while its files are missing. If vipd was not started by a service manager, returns the
 /// error immediately instead. `has_waited` is true if an earlier call had to wait, in which case a file may still be
 /// partly written.
-pub fn for_files<T, E: MissingFileError>(
+pub fn for_files<T, E: MaybeMissingFile>(
     load: impl FnMut() -> Result<T, E>,
     has_waited: &mut bool,
 ) -> Result<T, E> {
@@ -87,7 +87,7 @@ pub fn for_files<T, E: MissingFileError>(
     appear(load, patience, LOOK_INTERVAL, has_waited)
 }
 
-fn appear<T, E: MissingFileError>(
+fn appear<T, E: MaybeMissingFile>(
     mut load: impl FnMut() -> Result<T, E>,
     patience: Duration,
     pause: Duration,
@@ -253,7 +253,7 @@ mod tests {
         }
     }
 
-    impl MissingFileError for LoadError {
+    impl MaybeMissingFile for LoadError {
         fn is_missing_file(&self) -> bool {
             *self == Self::Missing
         }

@@ -55,7 +55,7 @@ impl Ec2ClockOffset {
 
 /// Why this interceptor rejected a request or its response.
 #[derive(Debug, thiserror::Error)]
-enum InterceptorError {
+enum Ec2InterceptorError {
     #[error("a request without a body cannot be fenced")]
     NoBody,
     #[error("not a whole answer to {action}, it begins with {begin:?}")]
@@ -143,7 +143,7 @@ impl Intercept for Ec2CallInterceptor {
         if let Some(fence) = &self.fence {
             // If the body is empty, hyper sends the request without polling the body, which would bypass the fence.
             if request.body().is_end_stream() {
-                return Err(InterceptorError::NoBody.into());
+                return Err(Ec2InterceptorError::NoBody.into());
             }
             let inner = mem::replace(request.body_mut(), SdkBody::taken());
             *request.body_mut() = SdkBody::from_body_1_x(FencedBody { inner, fence: Arc::clone(fence) });
@@ -172,6 +172,6 @@ impl Intercept for Ec2CallInterceptor {
             return Ok(());
         }
         let begin = begin.chars().take(60).collect();
-        Err(InterceptorError::NotTheAnswer { action: self.action, begin }.into())
+        Err(Ec2InterceptorError::NotTheAnswer { action: self.action, begin }.into())
     }
 }

@@ -34,27 +34,27 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 /// The credentials of one source. The background task exits when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct CredentialsCache {
-    fetched: watch::Receiver<FetchedCredentials>,
+pub(super) struct AwsCredentialsCache {
+    fetched: watch::Receiver<FetchedAwsCredentials>,
     /// Asks the task for a fetch.
     demand: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
-struct FetchedCredentials {
+struct FetchedAwsCredentials {
     /// The result of the last fetch that succeeded.
     credentials: Option<Credentials>,
     /// Why the last fetch failed, if it did.
     failure: Option<String>,
 }
 
-impl CredentialsCache {
+impl AwsCredentialsCache {
     /// Creates an empty cache, which fetches nothing before the first request. `signer` has the credentials with which
     /// `source` calls STS, if it does.
-    pub(super) fn new(source: SharedCredentialsProvider, signer: Option<CredentialsCache>) -> Self {
-        let (publish, fetched) = watch::channel(FetchedCredentials::default());
+    pub(super) fn new(source: SharedCredentialsProvider, signer: Option<AwsCredentialsCache>) -> Self {
+        let (publish, fetched) = watch::channel(FetchedAwsCredentials::default());
         let (demand, demanded) = watch::channel(());
-        let task = CredentialsRefreshTask { source, signer, publish, demanded, cause: String::new() };
+        let task = AwsCredentialsRefresher { source, signer, publish, demanded, cause: String::new() };
         tokio::spawn(task.run());
         Self { fetched, demand }
     }
@@ -78,7 +78,7 @@ impl CredentialsCache {
         self.demand.send_replace(());
         // Report an earlier failure without waiting. A fetch may take longer than a request's timeout, which would hide the cause.
         let has_ended =
-            |fetched: &FetchedCredentials| fetched.credentials.is_some() || fetched.failure.is_some();
+            |fetched: &FetchedAwsCredentials| fetched.credentials.is_some() || fetched.failure.is_some();
         let fetched = fetched.wait_for(has_ended).await.map_err(CredentialsError::provider_error)?;
         match &fetched.credentials {
             Some(credentials) => Ok(credentials.clone()),
@@ -87,7 +87,7 @@ impl CredentialsCache {
     }
 }
 
-impl ProvideCredentials for CredentialsCache {
+impl ProvideCredentials for AwsCredentialsCache {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,
@@ -96,18 +96,18 @@ impl ProvideCredentials for CredentialsCache {
     }
 }
 
-/// The background task of a [`CredentialsCache`]. It makes one fetch at a time.
-struct CredentialsRefreshTask {
+/// The background task of a [`AwsCredentialsCache`]. It makes one fetch at a time.
+struct AwsCredentialsRefresher {
     source: SharedCredentialsProvider,
-    signer: Option<CredentialsCache>,
-    publish: watch::Sender<FetchedCredentials>,
+    signer: Option<AwsCredentialsCache>,
+    publish: watch::Sender<FetchedAwsCredentials>,
     demanded: watch::Receiver<()>,
     /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
     /// the first failure.
     cause: String,
 }
 
-impl CredentialsRefreshTask {
+impl AwsCredentialsRefresher {
     async fn run(mut self) {
         let mut pause_end = Instant::now();
         loop {
@@ -140,7 +140,7 @@ impl CredentialsRefreshTask {
         match result {
             Ok(credentials) => {
                 self.publish
-                    .send_replace(FetchedCredentials { credentials: Some(credentials), failure: None });
+                    .send_replace(FetchedAwsCredentials { credentials: Some(credentials), failure: None });
             }
             Err(failure) => {
                 // STS may have refused the credentials of a former role.
@@ -244,19 +244,19 @@ mod tests {
         }
     }
 
-    fn empty(response: Response) -> (CredentialsCache, Source) {
+    fn empty(response: Response) -> (AwsCredentialsCache, Source) {
         let source = Source { requests: Arc::default(), response: Arc::new(Mutex::new(response)) };
-        (CredentialsCache::new(SharedCredentialsProvider::new(source.clone()), None), source)
+        (AwsCredentialsCache::new(SharedCredentialsProvider::new(source.clone()), None), source)
     }
 
-    async fn filled(life: Duration) -> (CredentialsCache, Source) {
+    async fn filled(life: Duration) -> (AwsCredentialsCache, Source) {
         let (cache, source) = empty(Response::Valid(life));
         cache.credentials().await.unwrap();
         (cache, source)
     }
 
     /// Returns the access key that a request gets without any wait.
-    fn key(cache: &CredentialsCache) -> String {
+    fn key(cache: &AwsCredentialsCache) -> String {
         cache.credentials().now_or_never().expect("no wait").unwrap().access_key_id().to_owned()
     }
 

@@ -23,8 +23,8 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
 use super::call::{Ec2CallInterceptor, Ec2ClockOffset};
-use super::credentials::CredentialsCache;
-use super::errors::{Ec2CallFailure, FailedCallContext, FailedCallEffect};
+use super::credentials::AwsCredentialsCache;
+use super::errors::{Ec2CallFailure, Ec2FailureContext, FailedCallEffect};
 use super::fence::AttemptFence;
 use super::http::{AwsHttpTransport, IDLE_MAX};
 use super::offload::FutureOffloader;
@@ -32,7 +32,7 @@ use super::own_vpc::OwnVpc;
 use super::proxy::HttpProxySelector;
 use super::tables::{PAGE_SIZES, RouteTableSelector, of_vpc};
 use super::{
-    Cloud, CloudError, Ec2RequestStamp, ObservedRoutes, RouteSwap, SubnetZones, SwapAction, SwapOutcome,
+    Cloud, CloudError, Ec2RequestStamp, ObservedRoutes, RouteSwap, RouteSwapAction, SubnetZones, SwapOutcome,
     imds, routes, user_agent,
 };
 use vipd_cloud_traits::inspect::CloudInspector as _;
@@ -76,7 +76,7 @@ pub struct Ec2Client {
     /// belong to another account.
     own: Client,
     /// The instance's credentials, and those of the assumed role. Empty if the caller supplied them through `with_config`.
-    credentials: Vec<CredentialsCache>,
+    credentials: Vec<AwsCredentialsCache>,
     cluster: Name,
     member: Name,
     vips: Vec<Vip>,
@@ -137,14 +137,14 @@ impl Ec2Client {
         let mut credentials = Vec::new();
         let mut own = loader.identity_cache(IdentityCache::no_cache()).load().await;
         if let Some(source) = own.credentials_provider() {
-            let cache = CredentialsCache::new(source, None);
+            let cache = AwsCredentialsCache::new(source, None);
             own = signed_by(&own, &cache);
             credentials.push(cache);
         }
         let mut for_tables = own.clone();
         if let Some(role) = &config.assume_role_arn {
             let source = assume(&own, role, config.assume_role_external_id.as_deref(), cluster, member).await;
-            let cache = CredentialsCache::new(source, credentials.first().cloned());
+            let cache = AwsCredentialsCache::new(source, credentials.first().cloned());
             for_tables = signed_by(&own, &cache);
             credentials.push(cache);
         }
@@ -430,7 +430,7 @@ impl Ec2Client {
         };
         let dry = dry.parameter();
         match swap.action {
-            SwapAction::Replace => {
+            RouteSwapAction::Replace => {
                 let request = self.client.replace_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
@@ -438,7 +438,7 @@ impl Ec2Client {
                 let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
                 Ok(output.request_id().and_then(request_id))
             }
-            SwapAction::Create => {
+            RouteSwapAction::Create => {
                 let request = self.client.create_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
@@ -447,7 +447,7 @@ impl Ec2Client {
                 Ok(output.request_id().and_then(request_id))
             }
             // Set AllowReassociation explicitly, because its default depends on the account.
-            SwapAction::Associate(private_ip) => {
+            RouteSwapAction::Associate(private_ip) => {
                 let request = self.own.associate_address().allocation_id(id).allow_reassociation(true);
                 let request = request.private_ip_address(private_ip.to_string()).set_dry_run(dry);
                 let timeouts = TimeoutConfig::builder().connect_timeout(self.timeout);
@@ -462,7 +462,7 @@ impl Ec2Client {
     }
 
     fn timeout_of(&self, call: &Ec2CallInterceptor) -> Duration {
-        if call.action == SwapAction::ASSOCIATE {
+        if call.action == RouteSwapAction::ASSOCIATE {
             self.timeout.max(ASSOCIATION_TIMEOUT)
         } else {
             self.timeout
@@ -486,7 +486,7 @@ impl Ec2Client {
         let answer = send.await;
         let took = clock::now().since(started);
         let result = answer.map_err(|error| {
-            let attempt = FailedCallContext {
+            let attempt = Ec2FailureContext {
                 action: call.action,
                 endpoint: &self.endpoint,
                 timeout: self.timeout_of(call),
@@ -643,6 +643,6 @@ async fn assume(
     SharedCredentialsProvider::new(provider.build().await)
 }
 
-fn signed_by(sdk: &SdkConfig, cache: &CredentialsCache) -> SdkConfig {
+fn signed_by(sdk: &SdkConfig, cache: &AwsCredentialsCache) -> SdkConfig {
     sdk.to_builder().credentials_provider(SharedCredentialsProvider::new(cache.clone())).build()
 }

@@ -10,7 +10,7 @@ use aws_smithy_types::date_time::Format;
 use http_body_util::LengthLimitError;
 
 use super::CloudError;
-use vipd_engine::decide::FencingReason;
+use vipd_engine::decide::GateRefusalReason;
 use vipd_model::millis;
 use vipd_runtime::{causes, clock};
 
@@ -37,7 +37,7 @@ pub(super) struct Ec2CallFailure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FailedCallEffect {
     /// The fence stopped the call before any byte was sent.
-    Fenced(FencingReason),
+    Fenced(GateRefusalReason),
     /// The call had no effect: EC2 refused it, or nothing was sent.
     Nothing,
     /// EC2 may have executed the call, or may still do so.
@@ -78,7 +78,7 @@ impl Ec2CallFailure {
 
 /// Facts about the call that failed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FailedCallContext<'a> {
+pub(super) struct Ec2FailureContext<'a> {
     pub(super) action: &'static str,
     pub(super) endpoint: &'a str,
     pub(super) timeout: Duration,
@@ -90,12 +90,12 @@ pub(super) struct FailedCallContext<'a> {
     pub(super) nothing_left: bool,
 }
 
-impl FailedCallContext<'_> {
+impl Ec2FailureContext<'_> {
     pub(super) fn failure<E>(&self, error: &SdkError<E>) -> Ec2CallFailure
     where
         E: Error + ProvideErrorMetadata + 'static,
     {
-        let effect = match causes::find::<FencingReason>(error) {
+        let effect = match causes::find::<GateRefusalReason>(error) {
             Some(fenced) if self.nothing_left => FailedCallEffect::Fenced(*fenced),
             None if self.nothing_left => FailedCallEffect::Nothing,
             Some(_) | None => said_no(error),

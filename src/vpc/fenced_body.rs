@@ -60,7 +60,7 @@ mod tests {
 
     use super::super::fence::AttemptEndedError;
     use super::*;
-    use vipd_engine::decide::{FencingReason, Gate, Permit};
+    use vipd_engine::decide::{Gate, GateRefusalReason, Permit};
     use vipd_model::{Epoch, Term};
     use vipd_runtime::clock;
 
@@ -112,7 +112,7 @@ mod tests {
         assert_matches!(poll(&mut body).await, Some(Ok(_)));
         gate.set(None);
         let error = poll(&mut body).await.expect("a frame").expect_err("fenced");
-        assert_eq!(error.downcast_ref::<FencingReason>(), Some(&FencingReason::Closed));
+        assert_eq!(error.downcast_ref::<GateRefusalReason>(), Some(&GateRefusalReason::Closed));
         assert!(!body.fence.shut(), "the first frame was sent");
     }
 

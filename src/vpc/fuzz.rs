@@ -28,7 +28,7 @@ use http_body_util::BodyExt as _;
 
 use super::ec2::Ec2Client;
 use super::http::bounded;
-use super::{Cloud, CloudError, Ec2RequestStamp, FencingReason, RouteSwap, SwapAction, SwapOutcome};
+use super::{Cloud, CloudError, Ec2RequestStamp, GateRefusalReason, RouteSwap, RouteSwapAction, SwapOutcome};
 use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_config::{AwsConfig, SourceDestCheck};
 use vipd_engine::decide::{Gate, Permit};
@@ -106,7 +106,7 @@ fn vips() -> [Vip; 2] {
     ["192.168.77.10/32".parse().unwrap(), "fd00:77::10/128".parse().unwrap()]
 }
 
-fn swap(verb: SwapAction) -> RouteSwap {
+fn swap(verb: RouteSwapAction) -> RouteSwap {
     let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: vips()[0] };
     RouteSwap { route, eni: "eni-0a".parse().unwrap(), action: verb }
 }
@@ -121,8 +121,8 @@ pub fn ec2(data: &[u8]) {
         let ec2 = response.ec2();
         let eni = "eni-0a".parse().unwrap();
         match question % 7 {
-            0 => check_swap(&response, &ec2, SwapAction::Replace).await,
-            1 => check_swap(&response, &ec2, SwapAction::Create).await,
+            0 => check_swap(&response, &ec2, RouteSwapAction::Replace).await,
+            1 => check_swap(&response, &ec2, RouteSwapAction::Create).await,
             2 => check_read(&ec2).await,
             3 => assert_short(ec2.eni_facts(&eni, STAMP).await.err().as_ref()),
             4 => assert_short(ec2.fix_source_dest_check(&eni, STAMP).await.err().as_ref()),
@@ -134,11 +134,11 @@ pub fn ec2(data: &[u8]) {
 
 /// Checks the outcome of a swap. `Done` needs a complete success response, and `Refused` needs a 4xx status or
 /// throttling. After any other response, the swap may have taken effect.
-async fn check_swap(response: &FixedResponse, ec2: &Ec2Client, verb: SwapAction) {
+async fn check_swap(response: &FixedResponse, ec2: &Ec2Client, verb: RouteSwapAction) {
     let permit = Permit::for_tests(Term(7), Epoch(93), clock::now() + Duration::from_hours(1));
     let gate = Arc::new(Gate::new(Duration::from_millis(5)));
     gate.set(Some(permit));
-    let root = if verb == SwapAction::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };
+    let root = if verb == RouteSwapAction::Replace { "ReplaceRouteResponse" } else { "CreateRouteResponse" };
     match ec2.swap(swap(verb), permit, gate).await {
         SwapOutcome::Done { request_id } => {
             let text = response.text();
@@ -158,7 +158,9 @@ async fn check_swap(response: &FixedResponse, ec2: &Ec2Client, verb: SwapAction)
         SwapOutcome::Unknown(error) => assert_short(Some(&error)),
         // The lease lasts an hour.
         SwapOutcome::Fenced(
-            fenced @ (FencingReason::Closed | FencingReason::Superseded | FencingReason::LeaseOver),
+            fenced @ (GateRefusalReason::Closed
+            | GateRefusalReason::Superseded
+            | GateRefusalReason::LeaseOver),
         ) => {
             panic!("{fenced}: the gate is open")
         }
@@ -179,7 +181,7 @@ async fn check_read(ec2: &Ec2Client) {
 }
 
 async fn check_dry_run(response: &FixedResponse, ec2: &Ec2Client) {
-    match ec2.dry_run(swap(SwapAction::Replace), STAMP).await {
+    match ec2.dry_run(swap(RouteSwapAction::Replace), STAMP).await {
         Ok(()) => assert!(response.text().contains("DryRunOperation"), "{}", response.text()),
         Err(error) => assert_short(Some(&error)),
     }

@@ -97,20 +97,20 @@ pub(super) fn provider() -> Provider {
 
 /// Wraps `client` to limit the size of its responses. Every HTTP client that vipd gives to the SDK has this wrapper.
 pub(super) fn bounded(client: SharedHttpClient) -> SharedHttpClient {
-    SharedHttpClient::new(SizeLimitedClient(client))
+    SharedHttpClient::new(ResponseLimitClient(client))
 }
 
 /// Limits every response body to [`ANSWER_MAX_BYTES`], because the SDK would buffer a body of any size.
 #[derive(Debug)]
-struct SizeLimitedClient(SharedHttpClient);
+struct ResponseLimitClient(SharedHttpClient);
 
-impl HttpClient for SizeLimitedClient {
+impl HttpClient for ResponseLimitClient {
     fn http_connector(
         &self,
         settings: &HttpConnectorSettings,
         components: &RuntimeComponents,
     ) -> SharedHttpConnector {
-        SharedHttpConnector::new(SizeLimitedConnector(self.0.http_connector(settings, components)))
+        SharedHttpConnector::new(ResponseLimitConnector(self.0.http_connector(settings, components)))
     }
 
     fn validate_base_client_config(
@@ -131,9 +131,9 @@ impl HttpClient for SizeLimitedClient {
 }
 
 #[derive(Debug)]
-struct SizeLimitedConnector(SharedHttpConnector);
+struct ResponseLimitConnector(SharedHttpConnector);
 
-impl HttpConnector for SizeLimitedConnector {
+impl HttpConnector for ResponseLimitConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let narrow = ImdsResponseKind::of(&request);
         let answer = self.0.call(request);

@@ -16,7 +16,7 @@
 
 pub use vipd_cloud_traits::{Cloud, fence};
 pub use vipd_model::route::{
-    CloudError, Ec2RequestStamp, FencingReason, ObservedRoutes, RouteSwap, SubnetZones, SwapAction,
+    CloudError, Ec2RequestStamp, GateRefusalReason, ObservedRoutes, RouteSwap, RouteSwapAction, SubnetZones,
     SwapOutcome, UnmanagedRoute,
 };
 

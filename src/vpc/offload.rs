@@ -31,7 +31,7 @@ impl FutureOffloader {
         // On drop, wait for a poll in progress and prevent further ones. Otherwise a poll could outlive the runtime, and
         // a timer panics if it is polled after its runtime has shut down.
         let _cancel = DropGuard::new(&task, |task| *task.future.lock() = None);
-        let woken = Arc::new(NotifyWaker::default());
+        let woken = Arc::new(OffloadedFutureWaker::default());
         loop {
             let task = Arc::clone(&task);
             let waker = Waker::from(Arc::clone(&woken));
@@ -63,9 +63,9 @@ impl<F: Future> OffloadedFuture<F> {
 }
 
 #[derive(Default)]
-struct NotifyWaker(Notify);
+struct OffloadedFutureWaker(Notify);
 
-impl Wake for NotifyWaker {
+impl Wake for OffloadedFutureWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }

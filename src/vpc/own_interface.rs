@@ -11,7 +11,7 @@ use vipd_cloud_traits::inspect::CloudInspector as _;
 use vipd_config::{ActiveConfig, SourceDestCheck};
 use vipd_engine::decide::Event;
 use vipd_model::EniId;
-use vipd_model::route::ErrorExplanation;
+use vipd_model::route::CloudErrorExplanation;
 
 /// The interface is read every `aws.reconcile_s`, within these limits. With the shortest interval, seven members use 14 % of
 /// the calls that EC2 allows an account.
@@ -72,17 +72,17 @@ pub async fn ineligible(
     eni: &EniId,
     check: SourceDestCheck,
     now: Ec2RequestStamp,
-) -> Result<Option<ErrorExplanation>, CloudError> {
+) -> Result<Option<CloudErrorExplanation>, CloudError> {
     let facts = match cloud.eni_facts(eni, now).await {
         Err(CloudError::NotFound { .. }) => {
             let reason = format!("EC2 knows no network interface {eni}");
-            return Ok(Some(ErrorExplanation::new(reason, "correct aws.eni, or attach an interface")));
+            return Ok(Some(CloudErrorExplanation::new(reason, "correct aws.eni, or attach an interface")));
         }
         facts => facts?,
     };
     if !facts.attached {
         let reason = format!("the network interface {eni} is attached to no instance");
-        return Ok(Some(ErrorExplanation::new(reason, "attach it to this one, or correct aws.eni")));
+        return Ok(Some(CloudErrorExplanation::new(reason, "attach it to this one, or correct aws.eni")));
     }
     if !facts.source_dest_check {
         return Ok(None);
@@ -95,5 +95,5 @@ pub async fn ineligible(
     let remedy = format!(
         "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
     );
-    Ok(Some(ErrorExplanation { cause: "source-dest-check".to_owned(), reason, remedy }))
+    Ok(Some(CloudErrorExplanation { cause: "source-dest-check".to_owned(), reason, remedy }))
 }

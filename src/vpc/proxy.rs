@@ -29,7 +29,7 @@ use super::errors::short_causes;
 use super::fence::AttemptEndedError;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
 use vipd_cloud_traits::inspect::EndpointProxyStatus;
-use vipd_engine::decide::FencingReason;
+use vipd_engine::decide::GateRefusalReason;
 use vipd_runtime::causes::find;
 
 /// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
@@ -41,14 +41,14 @@ pub struct HttpProxySelector {
     config: ProxyConfig,
     matcher: Matcher,
     /// The state of each destination host. There are two: EC2 and STS.
-    paths: Mutex<BTreeMap<String, EndpointPathState>>,
+    paths: Mutex<BTreeMap<String, ProxyChoiceState>>,
 }
 
 /// The current path to one host, and how well it has worked.
 #[derive(Clone, Debug)]
-struct EndpointPathState {
+struct ProxyChoiceState {
     proxy: String,
-    path: EndpointPath,
+    path: HttpProxyChoice,
     /// Incremented each time the path changes, so that late results from an earlier path can be ignored.
     change: u32,
     has_worked: bool,
@@ -58,7 +58,7 @@ struct EndpointPathState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum EndpointPath {
+enum HttpProxyChoice {
     Proxy,
     Direct,
 }
@@ -103,7 +103,7 @@ impl HttpProxySelector {
             .map(|(host, now)| EndpointProxyStatus {
                 host: host.clone(),
                 proxy: now.proxy.clone(),
-                bypass_reason: (now.path == EndpointPath::Direct).then(|| now.why.clone()),
+                bypass_reason: (now.path == HttpProxyChoice::Direct).then(|| now.why.clone()),
             })
             .collect()
     }
@@ -114,11 +114,11 @@ impl HttpProxySelector {
         Some((uri.host()?.to_owned(), proxy.trim_end_matches('/').to_owned()))
     }
 
-    fn begin(&self, host: String, proxy: String) -> EndpointPathState {
+    fn begin(&self, host: String, proxy: String) -> ProxyChoiceState {
         let mut paths = self.paths.lock();
-        let state = paths.entry(host).or_insert_with(|| EndpointPathState {
+        let state = paths.entry(host).or_insert_with(|| ProxyChoiceState {
             proxy,
-            path: EndpointPath::Proxy,
+            path: HttpProxyChoice::Proxy,
             change: 0,
             has_worked: false,
             failures: 0,
@@ -129,7 +129,7 @@ impl HttpProxySelector {
 
     /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
     /// started. If the path failed, `result` holds the reason.
-    fn ended(&self, host: &str, begun: &EndpointPathState, result: Result<(), String>) {
+    fn ended(&self, host: &str, begun: &ProxyChoiceState, result: Result<(), String>) {
         let mut paths = self.paths.lock();
         let Some(now) = paths.get_mut(host).filter(|now| now.change == begun.change) else { return };
         match result {
@@ -143,8 +143,8 @@ impl HttpProxySelector {
                     return;
                 }
                 let (way, why) = match now.path {
-                    EndpointPath::Proxy => (EndpointPath::Direct, why),
-                    EndpointPath::Direct => (EndpointPath::Proxy, now.why.clone()),
+                    HttpProxyChoice::Proxy => (HttpProxyChoice::Direct, why),
+                    HttpProxyChoice::Direct => (HttpProxyChoice::Proxy, now.why.clone()),
                 };
                 tracing::debug!(host, ?way, why, "the other way to AWS is tried");
                 now.path = way;
@@ -170,10 +170,10 @@ pub(super) struct ProxyAwareClient {
     pub(super) proxy: Arc<HttpProxySelector>,
     /// One connector for each combination of connect timeout and read timeout, as in the SDK's own client. Each has its
     /// own connection pool.
-    pub(super) connectors: Mutex<BTreeMap<ConnectorTimeouts, SharedHttpConnector>>,
+    pub(super) connectors: Mutex<BTreeMap<AwsHttpTimeouts, SharedHttpConnector>>,
 }
 
-type ConnectorTimeouts = (Option<Duration>, Option<Duration>);
+type AwsHttpTimeouts = (Option<Duration>, Option<Duration>);
 
 impl ProxyAwareClient {
     fn proxied_connector(
@@ -230,11 +230,11 @@ impl HttpConnector for ProxyAwareConnector {
         };
         let begun = self.proxy.begin(host.clone(), proxy);
         let answer = match begun.path {
-            EndpointPath::Proxy => self.proxied.call(request),
-            EndpointPath::Direct => self.direct.call(request),
+            HttpProxyChoice::Proxy => self.proxied.call(request),
+            HttpProxyChoice::Direct => self.direct.call(request),
         };
         let proxy = Arc::clone(&self.proxy);
-        let attempt = EndpointPathAttempt {
+        let attempt = ProxyChoiceAttempt {
             proxy,
             host,
             begun,
@@ -246,25 +246,25 @@ impl HttpConnector for ProxyAwareConnector {
             let answer = answer.await;
             let begun = attempt.begun.clone();
             attempt.end(verdict(&answer));
-            answer.map_err(
-                |error| if begun.path == EndpointPath::Proxy { named(begun.proxy, error) } else { error },
-            )
+            answer.map_err(|error| {
+                if begun.path == HttpProxyChoice::Proxy { named(begun.proxy, error) } else { error }
+            })
         })
     }
 }
 
 /// Tracks one request in flight. If the SDK drops the request after a timeout, that counts as a failure of the path. If
 /// vipd cancels the request earlier because the lease has expired, no failure is recorded.
-struct EndpointPathAttempt {
+struct ProxyChoiceAttempt {
     proxy: Arc<HttpProxySelector>,
     host: String,
-    begun: EndpointPathState,
+    begun: ProxyChoiceState,
     at: Instant,
     longest: Option<Duration>,
     is_over: bool,
 }
 
-impl EndpointPathAttempt {
+impl ProxyChoiceAttempt {
     fn end(mut self, verdict: Option<Result<(), String>>) {
         self.is_over = true;
         if let Some(result) = verdict {
@@ -273,7 +273,7 @@ impl EndpointPathAttempt {
     }
 }
 
-impl Drop for EndpointPathAttempt {
+impl Drop for ProxyChoiceAttempt {
     fn drop(&mut self) {
         // Allow a margin, because the SDK's timer started slightly earlier than ours.
         let is_late = self.longest.is_none_or(|longest| self.at.elapsed() >= longest * 9 / 10);
@@ -292,7 +292,7 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
         }
         Ok(_) => Some(Ok(())),
         Err(error)
-            if find::<FencingReason>(error).is_some() || find::<AttemptEndedError>(error).is_some() =>
+            if find::<GateRefusalReason>(error).is_some() || find::<AttemptEndedError>(error).is_some() =>
         {
             None
         }
@@ -335,7 +335,7 @@ mod tests {
         HttpProxySelector::at("http://user:secret@proxy.example:3128", except).unwrap()
     }
 
-    fn begin(proxy: &HttpProxySelector) -> EndpointPathState {
+    fn begin(proxy: &HttpProxySelector) -> ProxyChoiceState {
         proxy.begin(EC2.to_owned(), PROXY.to_owned())
     }
 
@@ -361,7 +361,7 @@ mod tests {
             let longest = Some(Duration::from_secs(1));
             let proxy = Arc::clone(&proxy);
             let host = EC2.to_owned();
-            drop(EndpointPathAttempt { proxy, host, begun, at, longest, is_over: false });
+            drop(ProxyChoiceAttempt { proxy, host, begun, at, longest, is_over: false });
         };
         drop_after(200);
         assert_eq!(proxy.reached()[0].bypass_reason, None);
@@ -375,7 +375,7 @@ mod tests {
     fn repeated_failures_switch_the_path() {
         let proxy = proxy("");
         let past = || proxy.reached()[0].bypass_reason.clone();
-        let fail = |begun: &EndpointPathState, why: &str| proxy.ended(EC2, begun, Err(why.to_owned()));
+        let fail = |begun: &ProxyChoiceState, why: &str| proxy.ended(EC2, begun, Err(why.to_owned()));
         let begun = begin(&proxy);
         assert_eq!(past(), None);
         (0..8).for_each(|_| fail(&begun, "refused"));

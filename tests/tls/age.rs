@@ -16,7 +16,7 @@ use vipd_api::proto::{HelloRequest, StatusRequest};
 use vipd_node::rpc::listen::{admin_routes, serve_operators_until, serve_peers_until};
 use vipd_raft::{GrpcDialer, PeerDialer as _};
 use vipd_transport::conn::caller::ConnectionAgeLimits;
-use vipd_transport::tls::{ClusterTransport, ExpectedPeer, TlsCredentials};
+use vipd_transport::tls::{ExpectedPeer, TlsCredentials, TransportSecurity};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki};
@@ -39,7 +39,7 @@ async fn ports() -> Ports {
     let pki = Pki::new();
     let files = pki.issue("member/az-a");
     let mine = Arc::new(TlsCredentials::of_member(files, &name("edge"), &name("az-a")).unwrap());
-    let transport = ClusterTransport::Mutual(mine);
+    let transport = TransportSecurity::Mutual(mine);
     let member = member::new(None).await;
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (peers, persons) = (bind().await, bind().await);
@@ -211,7 +211,7 @@ async fn who_takes_no_answer_holds_no_connection_open() {
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (peers, persons) = (bind().await, bind().await);
     let ports = [peers.local_addr().unwrap(), persons.local_addr().unwrap()];
-    let transport = ClusterTransport::Insecure;
+    let transport = TransportSecurity::Insecure;
     serve_peers_until(peers, &transport, member.starting.service(), member.starting.lifeline_acceptor(), AGE);
     let (handler, _kept) = handler();
     serve_operators_until(persons, &transport, admin_routes(handler).await.unwrap(), AGE);
@@ -230,7 +230,7 @@ async fn who_is_called_and_takes_nothing_is_let_go() {
     let listener = socket.listen(1).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let carrier =
-        GrpcDialer::with_closing_age(ClusterTransport::Insecure, AGE.max).dial("az-a", &address).unwrap();
+        GrpcDialer::with_closing_age(TransportSecurity::Insecure, AGE.max).dial("az-a", &address).unwrap();
     let call = tokio::spawn(async move {
         let hello = HelloRequest { cluster: "edge".into(), member: "az-b".into(), incarnation: 5 };
         PeerClient::new(carrier).hello(hello).await.map(drop)

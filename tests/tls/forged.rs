@@ -16,7 +16,7 @@ use vipd_api::proto::{
 use vipd_engine::ledger::Ledger;
 use vipd_model::{ClusterId, Term, Time};
 use vipd_raft::{DelegatedCommand, DelegatedRequest, DelegatedResponse, OperatorIdentity};
-use vipd_transport::tls::{CallerPrincipal, ClusterTransport, ExpectedPeer, TlsCredentials};
+use vipd_transport::tls::{CallerPrincipal, ExpectedPeer, TlsCredentials, TransportSecurity};
 
 use crate::member::{self, GROUP, Running, name};
 use crate::pki::Pki;
@@ -38,7 +38,7 @@ impl Scene {
         let member = member::new(Some(GROUP)).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        member.serve(listener, &ClusterTransport::Mutual(Arc::new(mine)));
+        member.serve(listener, &TransportSecurity::Mutual(Arc::new(mine)));
         Self { pki, address, running: member.start().await }
     }
 

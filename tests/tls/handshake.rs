@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use vipd_model::Name;
 use vipd_transport::tls::{
-    CallerPrincipal, CertificateRejection, ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream,
-    TlsCredentials, TlsFilePaths, TransportConnectError, find_rejection,
+    CallerPrincipal, CertificateRejection, ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials,
+    TlsFilePaths, TransportConnectError, TransportSecurity, find_rejection,
 };
 
 use crate::pki::{Kind, Pki, expired};
@@ -45,7 +45,7 @@ pub async fn meet(
             Some(CertificateRejection::ByPeer(why)) => format!("refused by them: {why}"),
             None => e.to_string(),
         };
-        let transport = ClusterTransport::Mutual(client);
+        let transport = TransportSecurity::Mutual(client);
         let mut wire = transport.connect(whom, &address, BOUND).await.map_err(|e| told(&e))?;
         wire.read_exact(&mut [0]).await.map_err(|e| told(&e))?;
         Ok(())
@@ -174,7 +174,7 @@ async fn a_close_notify_is_no_fin_and_a_fin_is_one() {
             }
             None
         };
-        let transport = ClusterTransport::Mutual(Arc::clone(&b));
+        let transport = TransportSecurity::Mutual(Arc::clone(&b));
         let call = async {
             let mut wire = transport.connect(member_a(), &address, BOUND).await.unwrap();
             let read = wire.read(&mut [0]).await;
@@ -196,7 +196,7 @@ async fn a_port_without_tls_is_named_as_one() {
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
         let _ = stream.read(&mut [0; 1024]).await;
     });
-    let transport = ClusterTransport::Mutual(member(&pki.issue("member/az-b"), "az-b"));
+    let transport = TransportSecurity::Mutual(member(&pki.issue("member/az-b"), "az-b"));
     let error = transport.connect(member_a(), &address, BOUND).await.expect_err("no TLS");
     assert!(matches!(error, TransportConnectError::Handshake(_)));
     assert!(error.to_string().contains("no TLS"), "{error}");

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use vipd_api::proto;
 use vipd_config::Config;
 use vipd_transport::tls::{
-    ClusterTransport, CrlError, CrlFetchOutcome, ListenerPortKind, TlsCredentials, TlsFilePaths,
-    TlsLoadError, kept_lists,
+    CrlError, CrlFetchOutcome, ListenerPortKind, TlsCredentials, TlsFilePaths, TlsLoadError,
+    TransportSecurity, kept_lists,
 };
 
 use crate::handshake::{meet, member_a, name};
@@ -106,7 +106,7 @@ impl Host {
 }
 
 fn start(config: &Config) -> Result<Arc<TlsCredentials>, TlsLoadError> {
-    Ok(Arc::clone(ClusterTransport::of_member(config)?.credentials().unwrap()))
+    Ok(Arc::clone(TransportSecurity::of_member(config)?.credentials().unwrap()))
 }
 
 /// An operator of `pki`, who trusts the members of `members` too.

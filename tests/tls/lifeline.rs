@@ -18,7 +18,9 @@ use vipd_raft::lifeline::{LifelineEnd, OpenLifeline, PREFACE, establish};
 use vipd_raft::store::RaftStore;
 use vipd_raft::{ConnectionRenewalAges, Consensus, GrpcDialer, LifelineAcceptor, StartingConsensus};
 use vipd_transport::conn::caller::ConnectionAgeLimits;
-use vipd_transport::tls::{ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials};
+use vipd_transport::tls::{
+    ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials, TransportSecurity,
+};
 
 use crate::handshake::{member, member_a, name};
 use crate::pki::Pki;
@@ -75,7 +77,7 @@ async fn ended_by(ending: Ending) -> LifelineEnd {
         }
     };
     let follower = async {
-        let wire = ClusterTransport::Mutual(b).connect(member_a(), &address, BOUND).await.unwrap();
+        let wire = TransportSecurity::Mutual(b).connect(member_a(), &address, BOUND).await.unwrap();
         let line = establish(wire, b"greeting".to_vec()).await.unwrap();
         held_tx.send(()).unwrap();
         line.await
@@ -130,7 +132,7 @@ pub async fn run(
 ) -> Running {
     let files = pki.issue(&format!("member/{me}"));
     let mine = Arc::new(TlsCredentials::of_member(files, &name("edge"), &name(me)).unwrap());
-    let transport = ClusterTransport::Mutual(Arc::clone(&mine));
+    let transport = TransportSecurity::Mutual(Arc::clone(&mine));
     let config = config(dir, me, peers);
     let on_fatal = Arc::new(|cause: &str| panic!("{cause}"));
     let store = RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal).unwrap();

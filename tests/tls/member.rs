@@ -9,9 +9,9 @@ use vipd_engine::decide::{Event, Gate};
 use vipd_model::{ClusterId, Incarnation, Name};
 use vipd_node::rpc::admin_handler::{AdminHandler, DriverQuery};
 use vipd_node::rpc::listen::serve_peers;
-use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::store::{DurableMemberState as _, RaftStore};
 use vipd_raft::{Consensus, GrpcDialer, StartingConsensus};
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 pub const GROUP: ClusterId = ClusterId(7);
 
@@ -86,7 +86,7 @@ async fn by(config: &Config, dir: tempfile::TempDir, group: Option<ClusterId>) -
     let starting = StartingConsensus::new(
         config,
         store,
-        Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
+        Arc::new(GrpcDialer::new(TransportSecurity::Insecure)),
         gate,
         tx,
     )
@@ -95,7 +95,7 @@ async fn by(config: &Config, dir: tempfile::TempDir, group: Option<ClusterId>) -
 }
 
 impl Member {
-    pub fn serve(&self, listener: TcpListener, transport: &ClusterTransport) {
+    pub fn serve(&self, listener: TcpListener, transport: &TransportSecurity) {
         serve_peers(listener, transport, self.starting.service(), self.starting.lifeline_acceptor());
     }
 

@@ -17,7 +17,7 @@ use tonic_health::pb::health_client::HealthClient;
 use vipd_node::rpc::listen::{admin_routes, serve_operators};
 use vipd_raft::lifeline::{LifelineEnd, PREFACE, establish};
 use vipd_transport::tls::{
-    ClusterTransport, ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials, TlsFilePaths,
+    ExpectedPeer, ListenerPortKind, MaybeTlsStream, TlsCredentials, TlsFilePaths, TransportSecurity,
 };
 
 use crate::age::{ask, channel, greet};
@@ -40,7 +40,7 @@ impl Ports {
     async fn open(pki: Pki) -> Self {
         pki.revoke(&[], 30);
         let credentials = member(&with_crl(&pki, pki.issue("member/az-a")), "az-a");
-        let transport = ClusterTransport::Mutual(Arc::clone(&credentials));
+        let transport = TransportSecurity::Mutual(Arc::clone(&credentials));
         let (peer_port, peer) = listener().await;
         let (operators_port, operators) = listener().await;
         let node = crate::member::new(None).await;

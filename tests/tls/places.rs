@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 use vipd_api::proto::StatusRequest;
 use vipd_api::proto::admin_client::AdminClient;
 use vipd_node::rpc::listen::{admin_routes, serve_operators};
-use vipd_transport::tls::{ClusterTransport, ExpectedPeer, TlsCredentials};
+use vipd_transport::tls::{ExpectedPeer, TlsCredentials, TransportSecurity};
 
 use crate::member::{handler, name};
 use crate::pki::Pki;
@@ -51,7 +51,7 @@ async fn a_viewer_takes_no_operators_place() {
     let (handler, _kept) = handler();
     serve_operators(
         listener,
-        &ClusterTransport::Mutual(Arc::new(mine)),
+        &TransportSecurity::Mutual(Arc::new(mine)),
         admin_routes(handler).await.unwrap(),
     );
 

@@ -15,7 +15,7 @@ use vipd_api::proto::peer_client::PeerClient;
 use vipd_api::proto::{FormRequest, HelloRequest, JoinRequest, OrderRequest};
 use vipd_engine::decide::RaftRole;
 use vipd_raft::{DelegatedCommand, DelegatedRequest, DelegatedResponse, OperatorIdentity};
-use vipd_transport::tls::{CallerPrincipal, ClusterTransport};
+use vipd_transport::tls::{CallerPrincipal, TransportSecurity};
 
 use crate::member::{self, handler};
 use crate::roles::{Scene, channel};
@@ -113,7 +113,7 @@ async fn fault_66_a_huge_newcomer_is_told_briefly_that_it_is_none() {
     let member = member::alone().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    member.serve(listener, &ClusterTransport::Insecure);
+    member.serve(listener, &TransportSecurity::Insecure);
     let running = member.start().await;
     let mut client = PeerClient::connect(format!("http://{address}")).await.unwrap();
     let group = client.hello(hello("edge", "az-a")).await.unwrap().into_inner().group;

@@ -20,7 +20,7 @@ use tonic::{Code, Request, Status};
 use vipd_node::metrics::Metrics;
 use vipd_node::rpc::listen;
 use vipd_transport::conn::roles::{AuthorizationError, TABLE, check};
-use vipd_transport::tls::{AccessRole, CallerPrincipal, ClusterTransport, TlsCredentials};
+use vipd_transport::tls::{AccessRole, CallerPrincipal, TlsCredentials, TransportSecurity};
 
 use crate::member::{self, handler, name};
 use crate::pki::{Kind, Pki, expired};
@@ -213,7 +213,7 @@ fn free() -> SocketAddr {
 pub async fn listeners(pki: &Pki) -> Listeners {
     let credentials =
         Arc::new(TlsCredentials::of_member(pki.issue("member/az-a"), &name("edge"), &name("az-a")).unwrap());
-    let transport = ClusterTransport::Mutual(credentials);
+    let transport = TransportSecurity::Mutual(credentials);
     let member = member::new(None).await;
     let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = peers.local_addr().unwrap();

@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use vipd_config::{ActiveConfig, Config};
 use vipd_health::external::protocol::{
-    CheckerConnection, CheckerHello, CheckerRequest, ExternalCheckOutcome,
+    CheckerConnection, CheckerHello, ExternalCheckOutcome, MessageToChecker,
 };
 use vipd_health::external::serve;
-use vipd_model::{Health, HealthSummary, ProxyStates, SERVER_SPREAD};
+use vipd_model::{DownProxiesSummary, Health, HealthSummary, SERVER_SPREAD};
 
 const BOUND: Duration = Duration::from_secs(30);
 
@@ -152,8 +152,8 @@ async fn assert_exits(checker: Child, code: i32, words: &str) {
 /// Waits for the next request to run the command, and returns its timeout in milliseconds.
 async fn wait_for_request(connection: &mut CheckerConnection) -> u64 {
     match timeout(BOUND, connection.receive()).await.unwrap().unwrap() {
-        CheckerRequest::Run { timeout_ms, .. } => timeout_ms,
-        CheckerRequest::Refuse(refusal) => panic!("{refusal:?}"),
+        MessageToChecker::Run { timeout_ms, .. } => timeout_ms,
+        MessageToChecker::Refuse(refusal) => panic!("{refusal:?}"),
     }
 }
 
@@ -326,7 +326,7 @@ async fn a_command_is_judged_like_http_checks() {
     let member = Member::start(QUICK_CHECK);
     let mut checker = member.connect().await;
     wait_for_request(&mut checker).await;
-    let proxies_down = Some(ProxyStates { count: 1, ..ProxyStates::default() });
+    let proxies_down = Some(DownProxiesSummary { count: 1, ..DownProxiesSummary::default() });
     member.own.send_replace(HealthSummary { is_throttled: true, proxies_down, ..HealthSummary::default() });
     report(&mut checker, ExternalCheckOutcome::Passed).await;
     report(&mut checker, ExternalCheckOutcome::TimedOut { reason: "killed".to_owned() }).await;

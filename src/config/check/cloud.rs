@@ -6,7 +6,7 @@ use std::time::Duration;
 use toml::Spanned;
 
 use super::values::ConfigChecker;
-use super::{DuplicateDetector, elastic, inner};
+use super::{DuplicateValueCheck, elastic, inner};
 use crate::raw::{self, RawConfig, TomlString, TomlTable};
 use crate::reason::ConfigMistakeReason;
 use crate::{AwsConfig, RoutingMode, SourceDestCheck, VipConfig};
@@ -36,7 +36,7 @@ pub(super) fn vip(c: &mut ConfigChecker, table: &TomlTable<raw::RawVipConfig>) -
             return None;
         }
     }
-    let mut seen = DuplicateDetector::new("the VIP");
+    let mut seen = DuplicateValueCheck::new("the VIP");
     let mut addresses = Vec::new();
     for value in list.iter().flat_map(|list| list.get_ref()) {
         if let Some(vip) = c.parsed::<Vip>("vip.addresses", value) {
@@ -174,7 +174,7 @@ pub(super) fn routes(c: &mut ConfigChecker, raw: &RawConfig, vip: &VipConfig, aw
 }
 
 fn route_tables(c: &mut ConfigChecker, raw: &raw::RawAwsConfig) -> Vec<RouteTableId> {
-    let mut seen = DuplicateDetector::new("the route table");
+    let mut seen = DuplicateValueCheck::new("the route table");
     let mut tables = Vec::new();
     for value in raw.route_tables.iter().flat_map(|list| list.get_ref()) {
         if let Some(id) = c.parsed::<RouteTableId>("aws.route_tables", value) {

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::values::ConfigChecker;
-use super::{DuplicateDetector, inner};
+use super::{DuplicateValueCheck, inner};
 use crate::VipConfig;
 use crate::raw::{RawConfig, TomlStringList};
 use crate::reason::ConfigMistakeReason;
@@ -18,7 +18,7 @@ pub(super) fn allocations(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<A
             vec![(list.span(), "too many")],
         );
     }
-    let mut seen = DuplicateDetector::new("the Elastic IP");
+    let mut seen = DuplicateValueCheck::new("the Elastic IP");
     let mut allocations = Vec::new();
     for value in list.get_ref() {
         if let Some(id) = c.parsed::<AllocationId>("vip.elastic_ips", value) {
@@ -30,7 +30,7 @@ pub(super) fn allocations(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<A
 }
 
 pub(super) fn private_ips(c: &mut ConfigChecker, list: &TomlStringList) -> Vec<Ipv4Addr> {
-    let mut seen = DuplicateDetector::new("the private address");
+    let mut seen = DuplicateValueCheck::new("the private address");
     let mut addresses = Vec::new();
     for value in list.iter().flat_map(|list| list.get_ref()) {
         match value.get_ref().parse::<Ipv4Addr>() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use toml::Spanned;
 
-use super::DuplicateDetector;
+use super::DuplicateValueCheck;
 use super::values::ConfigChecker;
 use crate::raw;
 use crate::reason::ConfigMistakeReason;
@@ -86,7 +86,7 @@ fn tcp(c: &mut ConfigChecker, health: &raw::RawHealthConfig) -> Vec<String> {
         c.refuse(ConfigMistakeReason::Empty { key: "health.tcp" }, vec![(tcp.span(), "empty")]);
     }
     refuse_excess(c, "health.tcp", given.iter());
-    let mut unique = DuplicateDetector::new("the address");
+    let mut unique = DuplicateValueCheck::new("the address");
     let mut addresses = Vec::new();
     for value in given {
         if let Some(address) = c.local_host_port("health.tcp", &value) {

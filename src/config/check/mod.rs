@@ -9,8 +9,8 @@ use super::raw::{RawConfig, TomlTable};
 use super::reason::ConfigMistakeReason;
 use super::report::{ConfigError, ConfigText};
 use super::{
-    Config, ConfigTargetHost, EnvironmentSettings, MEMBER_ENV, MemberDescription, PolicyConfig,
-    QuorumLossPolicy, RoutingMode, UnreachablePortPolicy, VipConfig,
+    Config, ConfigTargetHost, DaemonEnvVars, MEMBER_ENV, MemberDescription, PolicyConfig, QuorumLossPolicy,
+    RoutingMode, UnreachablePortPolicy, VipConfig,
 };
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
@@ -31,7 +31,7 @@ mod values;
 pub(super) fn check(
     raw: &RawConfig,
     text: ConfigText,
-    environment: EnvironmentSettings,
+    environment: DaemonEnvVars,
     host: ConfigTargetHost,
 ) -> Result<Config, ConfigError> {
     let is_set_up_by_init = text.as_str().starts_with(crate::bundle::SIGNATURE);
@@ -47,11 +47,11 @@ pub(super) fn check(
 fn assemble(
     c: &mut ConfigChecker,
     raw: &RawConfig,
-    environment: EnvironmentSettings,
+    environment: DaemonEnvVars,
     host: ConfigTargetHost,
     is_set_up_by_init: bool,
 ) -> Option<Config> {
-    let EnvironmentSettings { member: env_member, state, runtime } = environment;
+    let DaemonEnvVars { member: env_member, state, runtime } = environment;
     let cluster = c.required(&raw.cluster, "cluster", "cluster = \"edge\"", None);
     let cluster: Option<Name> = cluster.and_then(|v| c.parsed("cluster", v));
     let data_dir = c.path("data_dir", &raw.data_dir);
@@ -110,12 +110,12 @@ pub(super) fn inner<T>(table: &TomlTable<T>) -> Option<&T> {
 }
 
 /// Rejects duplicate values. The error points at both occurrences.
-struct DuplicateDetector {
+struct DuplicateValueCheck {
     what: &'static str,
     seen: BTreeMap<String, Range<usize>>,
 }
 
-impl DuplicateDetector {
+impl DuplicateValueCheck {
     fn new(what: &'static str) -> Self {
         Self { what, seen: BTreeMap::new() }
     }
@@ -136,8 +136,8 @@ fn members(c: &mut ConfigChecker, raw: &RawConfig) -> Option<Vec<MemberDescripti
         c.refuse(ConfigMistakeReason::Missing { key: "[[members]]", example: EXAMPLE }, vec![]);
         return None;
     }
-    let mut names = DuplicateDetector::new("the member name");
-    let mut peers = DuplicateDetector::new("the peer address");
+    let mut names = DuplicateValueCheck::new("the member name");
+    let mut peers = DuplicateValueCheck::new("the peer address");
     let mut members = Vec::new();
     for entry in &raw.members {
         let m = entry.get_ref();

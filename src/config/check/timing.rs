@@ -9,10 +9,10 @@ use crate::reason::ConfigMistakeReason;
 use crate::report::ErrorSpan;
 
 /// The heartbeat interval, the minimum election timeout and the maximum election timeout, in milliseconds.
-type TimingProfile = (u64, u64, u64);
-const PROFILES: [(&str, TimingProfile); 3] =
+type RaftTimingProfile = (u64, u64, u64);
+const PROFILES: [(&str, RaftTimingProfile); 3] =
     [("steady", (50, 150, 300)), ("balanced", (30, 100, 200)), ("fast", (20, 60, 120))];
-const BALANCED: TimingProfile = (30, 100, 200);
+const BALANCED: RaftTimingProfile = (30, 100, 200);
 
 /// The upper limit for election timeouts: one minute. The lease lasts as long as the maximum election timeout, so this
 /// limit also bounds the failover delay and the quarantine after startup.

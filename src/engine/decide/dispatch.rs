@@ -59,7 +59,7 @@ impl Engine {
             Event::StopSignaled(what) => self.on_stop_signal(now.time, what),
             Event::HostNotices(all) => self.host_notices.on_read(all),
             Event::ZonesRead(result) => self.zones.on_read(now.time, result),
-            Event::ConfigReloaded(tunable) => self.on_configured(now, tunable),
+            Event::ConfigReloaded(reloadable) => self.on_configured(now, reloadable),
             Event::RoutesRead { asked, result } => self.on_routes_read(now, asked, result, out),
             Event::Swapped { swap, epoch, outcome } => self.on_swapped(now, swap, epoch, outcome),
             Event::DryRunEnded { swap, result } => self.permissions.on_dry_run_ended(now, &swap, result, out),
@@ -174,8 +174,8 @@ impl Engine {
 
     /// Applies reloaded settings. Restarts any read of the routes that is in progress, because the set of tables may
     /// have changed.
-    fn on_configured(&mut self, now: StepTime, tunable: ReloadableSettings) {
-        self.settings.reloadable = tunable;
+    fn on_configured(&mut self, now: StepTime, reloadable: ReloadableSettings) {
+        self.settings.reloadable = reloadable;
         self.routes.restart_read(now.time);
         self.zones.read_again();
     }

@@ -11,7 +11,9 @@ use super::{
     RequestRefusal, StopScope,
 };
 use crate::ledger::{Ledger, LedgerCommand};
-use vipd_model::route::{CloudError, ErrorExplanation, ObservedRoutes, RouteSwap, SubnetZones, SwapOutcome};
+use vipd_model::route::{
+    CloudError, CloudErrorExplanation, ObservedRoutes, RouteSwap, SubnetZones, SwapOutcome,
+};
 use vipd_model::{
     DiskMeasurements, Epoch, HealthSummary, HostNotice, Incarnation, Name, Term, Time, Vip, WallMs,
 };
@@ -59,7 +61,7 @@ pub enum Event {
     Relay(RelayView),
     PeerReported(Name, PeerReport),
     /// Why this member must not own the VIP; `None` if it may.
-    Ineligible(Option<ErrorExplanation>),
+    Ineligible(Option<CloudErrorExplanation>),
     /// The error if the interface configured for the VIP is missing; `None` if it exists.
     InterfaceGone(Option<String>),
     /// This member's secondary addresses, one for each Elastic IP, or an error if there are not enough.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::choice::eligible::objections::SuccessorFilter;
+use super::choice::eligible::objections::HandoverPurpose;
 use super::choice::evidence::members::{
     MemberState, MemberStates, PeerReportRef, RouteTableAccess, is_healthy,
 };
@@ -301,7 +301,7 @@ impl Engine {
 
     /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
     pub fn why_unfit(&self, name: &Name) -> Option<String> {
-        self.facts().refusal(name, &SuccessorFilter::ServingOwner).map(|why| why.to_string())
+        self.facts().refusal(name, &HandoverPurpose::ServingOwner).map(|why| why.to_string())
     }
 
     /// The other members that report to this one, are healthy, and may own the VIP.

@@ -66,8 +66,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use choice::evidence::members::MemberStates;
-pub use choice::evidence::reachability::PortFinding;
-pub use choice::evidence::reception::ClientReception;
+pub use choice::evidence::reachability::UnreachablePortFinding;
+pub use choice::evidence::reception::ClientServingStatus;
 pub use choice::place::motives::MoveRationale;
 pub use choice::place::owner::DelayedMove;
 pub use choice::place::reasons::{MoveBlocker, StayingClients};
@@ -84,27 +84,28 @@ pub use host::own_sockets::ListenerTracker;
 pub use host::relay_status::RelayStatus;
 pub use host::streak::RequestTally;
 pub use lead::elections::ElectionBackoff;
-pub use lead::restart::{RestartObstacle, RestartWaitOutcome};
+pub use lead::restart::{RestartHandoverReason, RestartWaitOutcome};
 pub use lead::stop::{ExitReason, StopScope};
 pub use notice::LogNotice;
 pub use operator::membership::{MembershipChange, MembershipRequest};
 pub use operator::refusal::RequestRefusal;
 pub use operator::request::{
-    ControlRequest, ControlResponse, MoveInitiator, OperatorOrder, PausePolicy, RequestId, RequestedAction,
-    TransferMode,
+    ControlRequest, ControlResponse, MoveInitiator, OperatorOrder, PausedMovePolicy, RequestId,
+    RequestedAction, TransferMode,
 };
-pub use peers::contacts::{PeerContact, PortProbePlan, PortProbeView, ProbedPorts};
+pub use peers::contacts::{PeerConnectivity, PortProbePlan, PortProbeView, ProbedPorts};
 pub use peers::presence::absent_after;
 pub use peers::stalls::HaproxyStallTracker;
 pub use raft_view::{RaftRole, RaftView};
 pub use relay_plan::{
-    ProbedHostState, RelayDirections, RelayPlan, RelayReport, RelayView, SocketAction, TunnelProbeResult,
+    ClientSocketAction, ProbedHostState, RelayDirections, RelayPlan, RelayReport, RelayView,
+    TunnelProbeResult,
 };
 pub use report::{
-    AwsReport, ForwardingReport, HaproxyReport, MemberReport, PeerReport, RequestFailureReport,
+    AwsReport, HaproxyRejectionReport, HaproxyReport, MemberReport, PeerReport, RelayDetailsReport,
 };
 pub use settings::{MemberSettings, ReloadableSettings};
-pub use vipd_model::route::FencingReason;
+pub use vipd_model::route::GateRefusalReason;
 
 use crate::ledger::Ledger;
 use choice::evidence::losses::ServiceLosses;
@@ -116,12 +117,12 @@ use ec2::elastic::PrivateIps;
 use ec2::permissions::RoutePermissions;
 use ec2::routes::RouteTracker;
 use ec2::zones::TableZoneTracker;
-use explain::answers::FrontendResponses;
+use explain::answers::FrontendResponseTracker;
 use explain::new_process::NewHaproxyProcess;
 use host::address::AddressTracker;
 use host::host_notices::HostNotices;
-use host::rejections::ClientRejections;
-use host::shared_failure::ProxyShortfall;
+use host::rejections::HaproxyRejectionTracker;
+use host::shared_failure::HaproxyShortfallTracker;
 use lead::claiming::ClaimingStage;
 use lead::handover::{HandoverStage, LeadershipTransfers};
 use lead::owning::OwningStage;
@@ -130,12 +131,12 @@ use lead::silence::HeartbeatPause;
 use lead::stop::ShutdownState;
 use operator::membership::MembershipTracker;
 use operator::orders::PendingOrders;
-use peers::contacts::PeerContacts;
+use peers::contacts::PeerConnectivityTracker;
 use peers::presence::PastLeaders;
 use relay_plan::RelayPlanner;
 use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::ErrorExplanation;
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{
     DeclaredService, DiskMeasurements, Epoch, Health, HealthSummary, IneligibilityReason, Name, RoutingMode,
     Term, Time, Vip,
@@ -154,20 +155,20 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     health_summary: HealthSummary,
-    rejections: ClientRejections,
-    frontend_responses: FrontendResponses,
+    rejections: HaproxyRejectionTracker,
+    frontend_responses: FrontendResponseTracker,
     new_haproxy_process: NewHaproxyProcess,
     /// When the ledger last showed that an Elastic IP may lead to this member.
     had_elastic_ip_at: Option<Time>,
     /// The last index of the log when this vipd started.
     first_log_end: Option<u64>,
     declared: DeclaredService,
-    proxy_shortfall: ProxyShortfall,
-    contacts: PeerContacts,
+    proxy_shortfall: HaproxyShortfallTracker,
+    contacts: PeerConnectivityTracker,
     port_reachability: LocalPortReachability,
     disk: DiskMeasurements,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
-    eni_problem: Option<ErrorExplanation>,
+    eni_problem: Option<CloudErrorExplanation>,
     /// The error message if the interface configured for the VIP does not exist on this host.
     missing_interface_error: Option<String>,
     peers: BTreeMap<Name, PeerReport>,
@@ -227,14 +228,14 @@ impl Engine {
             ledger: Arc::default(),
             applied: 0,
             health_summary: HealthSummary::default(),
-            rejections: ClientRejections::default(),
-            frontend_responses: FrontendResponses::default(),
+            rejections: HaproxyRejectionTracker::default(),
+            frontend_responses: FrontendResponseTracker::default(),
             new_haproxy_process: NewHaproxyProcess::default(),
             had_elastic_ip_at: None,
             first_log_end: None,
             declared: DeclaredService::default(),
-            proxy_shortfall: ProxyShortfall::default(),
-            contacts: PeerContacts::default(),
+            proxy_shortfall: HaproxyShortfallTracker::default(),
+            contacts: PeerConnectivityTracker::default(),
             port_reachability: LocalPortReachability::default(),
             disk: DiskMeasurements::default(),
             eni_problem: None,
@@ -423,7 +424,7 @@ impl Engine {
     }
 
     /// What is wrong with the network interface, if that is why this member must not own the VIP.
-    fn interface_problem(&self) -> Option<&ErrorExplanation> {
+    fn interface_problem(&self) -> Option<&CloudErrorExplanation> {
         let problem = self.eni_problem.as_ref()?;
         matches!(self.ineligible_apart_from_drain(), Some(IneligibilityReason::Host(_))).then_some(problem)
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{MembershipChange, MoveRationale, RequestRefusal, RestartObstacle, RestartWaitOutcome};
-use crate::ledger::{MoveKind, MovePhases};
+use super::{MembershipChange, MoveRationale, RequestRefusal, RestartHandoverReason, RestartWaitOutcome};
+use crate::ledger::{MoveKind, MovePhaseDurations};
 use vipd_model::route::RouteSwap;
 use vipd_model::{Epoch, HostNotice, Name, ReleaseVersion, RouteKey, RouteResource, RoutingMode, Term, Vip};
 
@@ -81,7 +81,7 @@ pub enum LogNotice {
     /// The move that began with this member's claim has ended, according to the ledger.
     MoveEnded {
         kind: MoveKind,
-        phases: MovePhases,
+        phases: MovePhaseDurations,
     },
     AddressReleased {
         vip: Vip,
@@ -101,13 +101,13 @@ pub enum LogNotice {
         vip: Vip,
     },
     /// The finding on an unreachable local service port has changed. `None` means that no port has a finding any more.
-    PortClosed(Option<(u16, super::PortFinding)>),
+    PortClosed(Option<(u16, super::UnreachablePortFinding)>),
     /// Another member has begun to report a release that is too old.
     PeerTooOld(Name, ReleaseVersion),
     /// AWS's most urgent notice for this host has changed.
     HostNoticeChanged(Option<HostNotice>),
     /// This member was told to restart, but stops as it does for good.
-    RestartBecomesStop(RestartObstacle),
+    RestartBecomesStop(RestartHandoverReason),
     /// Another member restarts, and this one waits for it.
     RestartAwaited(Name),
     RestartWaitEnded(Name, RestartWaitOutcome),

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::{Engine, NoServerOutcome, PeerContact, PortFinding, RelayReport, RelayStatus, RequestTally};
-use vipd_model::route::ErrorExplanation;
+use super::{
+    Engine, NoServerOutcome, PeerConnectivity, RelayReport, RelayStatus, RequestTally, UnreachablePortFinding,
+};
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{
     AllocationId, DeclaredService, DiskMeasurements, DiskProblem, EniId, Health, HostNotice, Incarnation,
     MemberDescription, Name, ReleaseVersion, RouteKey, RouteResource, RoutingMode, Time, Vip,
@@ -17,9 +19,9 @@ use vipd_model::{
 pub struct MemberReport {
     pub peer: PeerReport,
     pub haproxy: HaproxyReport,
-    pub requests: RequestFailureReport,
+    pub requests: HaproxyRejectionReport,
     pub aws: AwsReport,
-    pub forwarding: ForwardingReport,
+    pub forwarding: RelayDetailsReport,
     pub disk: DiskMeasurements,
     /// True if every VIP is on the interface. In a cluster without VIPs, true if the member has an Elastic IP.
     pub has_vip: bool,
@@ -104,11 +106,11 @@ pub struct PeerReport {
     pub is_host_stopping: bool,
     pub leads_without_quorum: bool,
     /// What the peer knows about its connectivity to each other member.
-    pub contacts: BTreeMap<Name, PeerContact>,
+    pub contacts: BTreeMap<Name, PeerConnectivity>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
     /// The finding on the peer's service port, if no other member can connect to that port.
-    pub port_finding: Option<PortFinding>,
+    pub port_finding: Option<UnreachablePortFinding>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
@@ -138,7 +140,7 @@ pub struct HaproxyReport {
 
 /// What HAProxy's counters say about the clients' requests. `Rejections` in `admin.proto` describes each field.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RequestFailureReport {
+pub struct HaproxyRejectionReport {
     pub stays_full: bool,
     pub delay: Option<String>,
     pub serves_nobody: bool,
@@ -158,13 +160,13 @@ pub struct RequestFailureReport {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AwsReport {
     /// Explains [`PeerReport::ineligible`], if the network interface is the reason.
-    pub interface_problem: Option<ErrorExplanation>,
+    pub interface_problem: Option<CloudErrorExplanation>,
     /// Explains [`PeerReport::ec2_problem`].
-    pub ec2_problem: Option<ErrorExplanation>,
+    pub ec2_problem: Option<CloudErrorExplanation>,
     /// The latest error, if EC2 answers only with errors.
-    pub failure: Option<ErrorExplanation>,
+    pub failure: Option<CloudErrorExplanation>,
     /// Explains [`PeerReport::denied_resources`], and says when EC2 last denied each resource.
-    pub denials: BTreeMap<RouteResource, (ErrorExplanation, Time)>,
+    pub denials: BTreeMap<RouteResource, (CloudErrorExplanation, Time)>,
     /// `vip.elastic_ips`, in the order of the file.
     pub elastic_ips: Vec<AllocationId>,
     /// The clients of an Elastic IP may arrive, also just after it has left.
@@ -173,7 +175,7 @@ pub struct AwsReport {
 
 /// The details of [`PeerReport::relay`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ForwardingReport {
+pub struct RelayDetailsReport {
     pub status: RelayStatus,
     /// With zonal routing: the member has counted its connections since it lost its last route.
     pub has_counted_connections: bool,
@@ -213,7 +215,7 @@ impl Engine {
             is_restarting: self.restart.is_some(),
             ..self.own_peer_report()
         };
-        let forwarding = ForwardingReport {
+        let forwarding = RelayDetailsReport {
             status: self.relay_status(now, me),
             has_counted_connections: self.has_counted_connections(),
             route_lag: self.relay.route_lag(),
@@ -291,8 +293,8 @@ impl Engine {
         }
     }
 
-    fn own_requests(&self) -> RequestFailureReport {
-        RequestFailureReport {
+    fn own_requests(&self) -> HaproxyRejectionReport {
+        HaproxyRejectionReport {
             stays_full: self.stays_at_maxconn(),
             delay: self.lasting_delay().map(str::to_owned),
             serves_nobody: self.is_haproxy_useless(),
@@ -327,9 +329,9 @@ impl Engine {
 
 impl MemberReport {
     /// Explains [`PeerReport::ineligible`].
-    pub fn ineligibility(&self) -> ErrorExplanation {
+    pub fn ineligibility(&self) -> CloudErrorExplanation {
         let reason = self.peer.ineligible.as_deref().unwrap_or_default();
-        self.aws.interface_problem.clone().unwrap_or_else(|| ErrorExplanation::of_text(reason))
+        self.aws.interface_problem.clone().unwrap_or_else(|| CloudErrorExplanation::of_text(reason))
     }
 }
 
@@ -346,7 +348,7 @@ impl PeerReport {
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
     pub(super) fn has_closed_port(&self) -> bool {
-        self.port_finding == Some(PortFinding::Unreachable)
+        self.port_finding == Some(UnreachablePortFinding::Unreachable)
     }
 
     /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.

@@ -146,7 +146,7 @@ impl Engine {
 
     fn follow_restart(&mut self, out: &mut Vec<Effect>) {
         if let Some(RestartPhase::Announced(since)) = self.restart {
-            match self.next_restart(since) {
+            match self.next_restart_phase(since) {
                 Ok(next) => self.restart = Some(next),
                 Err(why) => {
                     out.push(Effect::Notify(LogNotice::RestartBecomesStop(why)));

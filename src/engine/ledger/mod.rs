@@ -72,7 +72,7 @@ pub enum LedgerCommand {
     /// follows once they are.
     Moved {
         epoch: Epoch,
-        phases: MovePhases,
+        phases: MovePhaseDurations,
         total_us: u64,
         in_sync: bool,
         request_ids: Vec<String>,
@@ -231,7 +231,7 @@ pub struct HandoverRecord {
 /// The duration of each phase of a move, in microseconds. Each phase starts when the previous one ends, so the phases
 /// add up to the duration of the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct MovePhases {
+pub struct MovePhaseDurations {
     pub detect: Option<u64>,
     pub elect: Option<u64>,
     pub claim: Option<u64>,
@@ -261,7 +261,7 @@ pub struct MoveRecord {
     pub total_us: Option<u64>,
     /// True once a read-back has confirmed every route. This may happen after the move has finished.
     pub in_sync: bool,
-    pub phases: MovePhases,
+    pub phases: MovePhaseDurations,
     pub request_ids: Vec<String>,
 }
 
@@ -444,7 +444,7 @@ impl Ledger {
                 at,
                 total_us: None,
                 in_sync: false,
-                phases: MovePhases::default(),
+                phases: MovePhaseDurations::default(),
                 request_ids: Vec::new(),
             });
             while self.moves.len() > MOVES_KEPT {

@@ -118,7 +118,7 @@ fn an_old_owners_entries_change_nothing() {
         2,
         &LedgerCommand::Moved {
             epoch: Epoch(1),
-            phases: MovePhases::default(),
+            phases: MovePhaseDurations::default(),
             total_us: 1,
             in_sync: true,
             request_ids: vec![],

@@ -23,13 +23,13 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Default)]
-pub(super) struct BackendServerTotals {
+pub(super) struct ServerTotalsCache {
     known: BTreeMap<String, u32>,
     /// When the last pause ends, and its length.
     pause: Option<(Instant, Duration)>,
 }
 
-impl BackendServerTotals {
+impl ServerTotalsCache {
     /// Takes the totals that `sample` has, and asks HAProxy for those that are in doubt.
     pub(super) async fn update(&mut self, socket: &Path, sample: &ServiceCountsSample) {
         let due = self.take_due(Instant::now(), sample);
@@ -135,7 +135,7 @@ mod tests {
 
     /// Returns the seconds of one hour at which HAProxy is asked. The backend has three servers.
     fn asked_at(sample_at: impl Fn(u64) -> ServiceCountsSample) -> Vec<u64> {
-        let mut totals = BackendServerTotals::default();
+        let mut totals = ServerTotalsCache::default();
         let start = Instant::now();
         let mut seconds = Vec::new();
         for second in 0..3600 {
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn an_outdated_total_is_not_shown() {
-        let totals = BackendServerTotals { known: [("shop".to_owned(), 3)].into(), pause: None };
+        let totals = ServerTotalsCache { known: [("shop".to_owned(), 3)].into(), pause: None };
         let total = |up| totals.complete(&sample(up, None))["shop"].total;
         assert_eq!([total(2), total(3), total(4)], [Some(3), Some(3), None]);
     }

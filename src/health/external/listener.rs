@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, CheckerRequest, printable};
+use super::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, MessageToChecker, printable};
 use vipd_config::{ActiveConfig, ExternalCheckConfig};
 use vipd_runtime::log_limit::RequestLogLimiter;
 use vipd_transport::conn::accept;
@@ -87,7 +87,7 @@ impl CheckerAuthorizer {
             }
             Err(refusal) => {
                 self.refusals.log(&process, format_args!("a checker is refused: {}", refusal.cause));
-                let _ = connection.send(&CheckerRequest::Refuse(refusal)).await;
+                let _ = connection.send(&MessageToChecker::Refuse(refusal)).await;
             }
         }
     }

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::listener::AuthorizedChecker;
-use super::protocol::{CheckerRefusal, CheckerRequest, ExternalCheckOutcome, printable};
+use super::protocol::{CheckerRefusal, ExternalCheckOutcome, MessageToChecker, printable};
 use crate::judge::{HealthJudge, HealthProbeResult};
 use vipd_config::ExternalCheckConfig;
 use vipd_model::{Health, HealthSummary, millis};
@@ -181,7 +181,7 @@ impl ExternalCheckMonitor {
     async fn on_arrival(&mut self, mut checker: AuthorizedChecker) {
         if let Some(CheckerSession { checker: first, .. }) = &self.session {
             let name = &self.check.name;
-            let refusal = CheckerRequest::Refuse(CheckerRefusal {
+            let refusal = MessageToChecker::Refuse(CheckerRefusal {
                 is_wrong_name: false,
                 cause: format!("the check {name} already has a checker: {}", first.process),
                 next: format!(
@@ -208,7 +208,7 @@ impl ExternalCheckMonitor {
 
     async fn start_run(&mut self, mut checker: AuthorizedChecker) {
         let timeout_ms = millis(self.check.timeout);
-        let request = CheckerRequest::Run { name: self.check.name.clone(), timeout_ms };
+        let request = MessageToChecker::Run { name: self.check.name.clone(), timeout_ms };
         // The send blocks only if the checker has left earlier requests unread and the socket buffer is full.
         if let Ok(Ok(())) = timeout(REPORT_TIMEOUT, checker.connection.send(&request)).await {
             let started = Instant::now();

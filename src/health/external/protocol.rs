@@ -33,7 +33,7 @@ pub struct CheckerHello {
 /// A message from vipd to a checker.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
-pub enum CheckerRequest {
+pub enum MessageToChecker {
     /// Tells the checker to run its command once, immediately.
     Run {
         name: String,

@@ -6,7 +6,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::*;
 use crate::stat::{ProxyStats, ServerStats};
 use crate::traffic::TrafficMeter;
-use vipd_model::{BackendStates, ProxyStates};
+use vipd_model::{BackendStates, DownProxiesSummary};
 
 const NEW: &str = "Pid: 1\nUptime_sec: 9";
 const UP: &str = "shop,BACKEND,UP,0,1,0,,0,1,0";
@@ -70,7 +70,7 @@ impl Bench {
         }
     }
 
-    async fn read(&mut self, info: &str, rows: &str) -> ProxyStates {
+    async fn read(&mut self, info: &str, rows: &str) -> DownProxiesSummary {
         self.attempt(info, rows).await.reading.unwrap().down
     }
 

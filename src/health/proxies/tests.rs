@@ -10,7 +10,7 @@ fn reader() -> StatsInterpreter {
 
 impl StatsInterpreter {
     /// `servers` has the columns of [`ServerStats::COLUMNS`].
-    fn sees(&mut self, now: Instant, info: &str, rows: &[&str], servers: &[&str]) -> HaproxyReading {
+    fn sees(&mut self, now: Instant, info: &str, rows: &[&str], servers: &[&str]) -> HaproxyStateReading {
         let answer =
             format!("Name: HAProxy\n{info}\n\n# {},\n{}\n\n", ProxyStats::COLUMNS.join(","), rows.join("\n"));
         let table = format!("# {}\n{}\n\n", ServerStats::COLUMNS.join(","), servers.join("\n"));
@@ -24,12 +24,12 @@ impl StatsInterpreter {
     }
 }
 
-fn reading(info: &str, rows: &[&str]) -> HaproxyReading {
+fn reading(info: &str, rows: &[&str]) -> HaproxyStateReading {
     reader().sees(Instant::now(), info, rows, &[])
 }
 
 /// The proxies of a process that has run for a long time.
-fn with_servers(rows: &[&str], servers: &[&str]) -> ProxyStates {
+fn with_servers(rows: &[&str], servers: &[&str]) -> DownProxiesSummary {
     reader().sees(Instant::now(), "Uptime_sec: 999", rows, servers).down
 }
 
@@ -287,7 +287,7 @@ fn required_backends_are_sorted_by_their_state() {
         "mail,FRONTEND,PAUSED,0,9,0,0,,,",
         "mail,BACKEND,UP,0,1,0,,0,1,0",
     ];
-    let ProxyStates { backends, why, .. } = reading("Pid: 1", &rows).down;
+    let DownProxiesSummary { backends, why, .. } = reading("Pid: 1", &rows).down;
     let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
     assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
     assert!(why.starts_with("frontend mail is disabled"), "{why}");

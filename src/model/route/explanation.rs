@@ -10,7 +10,7 @@ const SERVER_ERRORS: [&str; 5] =
 
 /// Why a call to EC2 has failed or a route is wrong, and what to do about it. Displays as `reason; remedy`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ErrorExplanation {
+pub struct CloudErrorExplanation {
     /// Identifies the cause. Errors have the same one if a single repair ends them all, although their reasons may name
     /// different tables and instances. Empty if only errors with the same reason have the same cause.
     pub cause: String,
@@ -19,7 +19,7 @@ pub struct ErrorExplanation {
     pub remedy: String,
 }
 
-impl ErrorExplanation {
+impl CloudErrorExplanation {
     /// An error whose reason identifies its cause.
     pub fn new(reason: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { cause: String::new(), reason: reason.into(), remedy: remedy.into() }
@@ -43,13 +43,13 @@ impl ErrorExplanation {
     }
 }
 
-impl From<&str> for ErrorExplanation {
+impl From<&str> for CloudErrorExplanation {
     fn from(text: &str) -> Self {
         Self::of_text(text)
     }
 }
 
-impl fmt::Display for ErrorExplanation {
+impl fmt::Display for CloudErrorExplanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)?;
         if self.remedy.is_empty() { Ok(()) } else { write!(f, "; {}", self.remedy) }
@@ -63,8 +63,8 @@ impl fmt::Display for CloudError {
 }
 
 impl CloudError {
-    pub fn explain(&self) -> ErrorExplanation {
-        ErrorExplanation { cause: self.cause(), reason: self.reason(), remedy: self.remedy() }
+    pub fn explain(&self) -> CloudErrorExplanation {
+        CloudErrorExplanation { cause: self.cause(), reason: self.reason(), remedy: self.remedy() }
     }
 
     fn cause(&self) -> String {
@@ -168,7 +168,7 @@ fn budget(action: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    fn denied(role: &str, policy: &str, table: &str) -> ErrorExplanation {
+    fn denied(role: &str, policy: &str, table: &str) -> CloudErrorExplanation {
         let message = format!(
             "User: arn:aws:sts::1:assumed-role/{role} is denied on {table}, because no {policy} allows it"
         );
@@ -187,7 +187,7 @@ mod tests {
     fn ec2_messages_never_become_advice() {
         let error =
             CloudError::Other { action: "ReplaceRoute", code: "Odd".into(), message: "one; two".into() };
-        let ErrorExplanation { reason, remedy, .. } = error.explain();
+        let CloudErrorExplanation { reason, remedy, .. } = error.explain();
         assert_eq!([reason, remedy], ["ReplaceRoute: Odd: one; two", ""]);
     }
 }

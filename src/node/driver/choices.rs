@@ -17,9 +17,9 @@ const PASSED_OVER_MAX: usize = 700;
 
 /// This member's latest choices, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct RecentTargetChoices(VecDeque<(Time, proto::Choice)>);
+pub(super) struct RecentMoveTargetChoices(VecDeque<(Time, proto::Choice)>);
 
-impl RecentTargetChoices {
+impl RecentMoveTargetChoices {
     pub(super) fn on_notice(&mut self, now: Time, wall: WallMs, notice: &LogNotice) {
         let (LogNotice::HandingOver { to, why }
         | LogNotice::NotClaiming { to: Some(to), why }

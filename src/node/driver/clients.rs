@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::EngineDriver;
-use crate::rpc::status::VerdictDetails;
+use crate::rpc::status::ServiceVerdictDetails;
 use crate::timeline::{OUTAGE_MIN, ServiceFailure, ServiceObservation};
 use vipd_api::verdict::Verdict;
 use vipd_cloud_traits::Cloud;
@@ -87,8 +87,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         self.engine.failing_since().into_iter().chain(self.frozen_since).min()
     }
 
-    fn service_failure(&self, now: Time, judgement: VerdictDetails) -> Option<ServiceFailure> {
-        let VerdictDetails { verdict, outage, failing_members } = judgement;
+    fn service_failure(&self, now: Time, judgement: ServiceVerdictDetails) -> Option<ServiceFailure> {
+        let ServiceVerdictDetails { verdict, outage, failing_members } = judgement;
         if verdict <= Verdict::Unknown {
             return None;
         }

@@ -9,7 +9,7 @@ use vipd_model::route::{CloudError, RouteSwap, SwapOutcome};
 use vipd_runtime::lasting_fault::FaultLogLimiter;
 
 #[derive(Debug, Default)]
-pub(super) struct CallFailureLog {
+pub(super) struct AdapterFailureLog {
     route_reads: FaultLogLimiter,
     zone_reads: FaultLogLimiter,
     /// One fault for all routes, because they usually fail together. `vipctl routes` has the error of each.
@@ -17,7 +17,7 @@ pub(super) struct CallFailureLog {
     addresses: BTreeMap<Vip, FaultLogLimiter>,
 }
 
-impl CallFailureLog {
+impl AdapterFailureLog {
     /// Logs the outcome of a call, if `event` has one and it is news.
     pub(super) fn observe(&mut self, event: &Event) {
         match event {

@@ -11,7 +11,7 @@ use vipd_api::proto::{Member, RelayState, Route, Status};
 use vipd_api::relay::{forwarding, has_relay, targets};
 use vipd_api::routes::is_leftover;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::{Engine, MemberReport, PortFinding, RaftRole};
+use vipd_engine::decide::{Engine, MemberReport, RaftRole, UnreachablePortFinding};
 use vipd_model::{DiskProblem, HostNoticeKind, RoutingMode};
 use vipd_runtime::clock;
 use vipd_transport::tls::CertificateLifetime;
@@ -136,7 +136,7 @@ const GAUGE_DEFINITIONS: &[GaugeDefinition] = &[
     GaugeDefinition {
         name: "vipd_service_port_closed",
         help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
-        read: Always(|s| s.report.peer.port_finding.is_some_and(PortFinding::is_risk).into()),
+        read: Always(|s| s.report.peer.port_finding.is_some_and(UnreachablePortFinding::is_risk).into()),
     },
     GaugeDefinition {
         name: "vipd_may_own",

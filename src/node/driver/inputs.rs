@@ -31,7 +31,7 @@ pub struct DriverInputs {
 }
 
 /// The new value of a watched source.
-pub(super) enum InputUpdate {
+pub(super) enum DriverInputUpdate {
     Applied(AppliedLedger),
     Addresses(BTreeSet<Vip>),
     Interface(bool),
@@ -43,23 +43,23 @@ pub(super) enum InputUpdate {
     Reports(ReceivedReports),
 }
 
-pub(super) type InputUpdateStream = SelectAll<BoxStream<'static, InputUpdate>>;
+pub(super) type DriverInputUpdateStream = SelectAll<BoxStream<'static, DriverInputUpdate>>;
 
 impl DriverInputs {
     /// Merges the watched sources into one stream, in the order in which they change. The stream polls only the sources
     /// that have changed, so the driver does not poll them all again after every heartbeat response. The first items
     /// are the current values of the ledger, the interface and the health.
-    pub(super) fn updates(&self, consensus: &Consensus) -> InputUpdateStream {
+    pub(super) fn updates(&self, consensus: &Consensus) -> DriverInputUpdateStream {
         stream::select_all([
-            current_and_changes(consensus.applied(), InputUpdate::Applied),
-            changes(self.present_addresses.clone(), InputUpdate::Addresses),
-            current_and_changes(self.has_interface.clone(), InputUpdate::Interface),
-            changes(self.config.clone(), InputUpdate::Config),
-            changes(self.relay.clone(), InputUpdate::Relay),
-            current_and_changes(self.health.clone(), |checkup| InputUpdate::Health(Box::new(checkup))),
-            changes(self.probes.clone(), InputUpdate::Probes),
-            changes(self.stop.clone(), InputUpdate::Stop),
-            changes(consensus.reports().watch_received(), InputUpdate::Reports),
+            current_and_changes(consensus.applied(), DriverInputUpdate::Applied),
+            changes(self.present_addresses.clone(), DriverInputUpdate::Addresses),
+            current_and_changes(self.has_interface.clone(), DriverInputUpdate::Interface),
+            changes(self.config.clone(), DriverInputUpdate::Config),
+            changes(self.relay.clone(), DriverInputUpdate::Relay),
+            current_and_changes(self.health.clone(), |checkup| DriverInputUpdate::Health(Box::new(checkup))),
+            changes(self.probes.clone(), DriverInputUpdate::Probes),
+            changes(self.stop.clone(), DriverInputUpdate::Stop),
+            changes(consensus.reports().watch_received(), DriverInputUpdate::Reports),
         ])
     }
 }
@@ -67,8 +67,8 @@ impl DriverInputs {
 /// Returns a stream that yields the current value of `source`, and then each new value.
 fn current_and_changes<T>(
     mut source: watch::Receiver<T>,
-    wrap: fn(T) -> InputUpdate,
-) -> BoxStream<'static, InputUpdate>
+    wrap: fn(T) -> DriverInputUpdate,
+) -> BoxStream<'static, DriverInputUpdate>
 where
     T: Clone + Send + Sync + 'static,
 {
@@ -76,7 +76,10 @@ where
     changes(source, wrap)
 }
 
-fn changes<T>(source: watch::Receiver<T>, wrap: fn(T) -> InputUpdate) -> BoxStream<'static, InputUpdate>
+fn changes<T>(
+    source: watch::Receiver<T>,
+    wrap: fn(T) -> DriverInputUpdate,
+) -> BoxStream<'static, DriverInputUpdate>
 where
     T: Clone + Send + Sync + 'static,
 {

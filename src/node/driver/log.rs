@@ -7,10 +7,10 @@ use vipd_api::verdict::Verdict;
 use vipd_cloud_traits::Cloud;
 use vipd_datapath::VipInterface;
 use vipd_engine::decide::{
-    DelayedMove, ExitReason, LogNotice, MembershipChange, MoveRationale, RequestRefusal, RestartObstacle,
-    RestartWaitOutcome,
+    DelayedMove, ExitReason, LogNotice, MembershipChange, MoveRationale, RequestRefusal,
+    RestartHandoverReason, RestartWaitOutcome,
 };
-use vipd_engine::ledger::{MoveKind, MovePhases, cause};
+use vipd_engine::ledger::{MoveKind, MovePhaseDurations, cause};
 use vipd_model::route::{RouteSwap, SwapOutcome};
 use vipd_model::{
     EniId, Health, HealthSummary, MemberDescription, Name, ObservedRoute, RouteKey, RouteResource,
@@ -319,7 +319,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 tracing::warn!(%notice, "AWS has a notice for this host, which moves no clients yet")
             }
             LogNotice::HostNoticeChanged(None) => tracing::info!("AWS has no notice for this host any more"),
-            LogNotice::RestartBecomesStop(RestartObstacle::NoClients) => {}
+            LogNotice::RestartBecomesStop(RestartHandoverReason::NoClients) => {}
             LogNotice::RestartBecomesStop(reason) => {
                 tracing::warn!(%reason, "the restart hands the clients over")
             }
@@ -366,7 +366,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             return;
         }
         self.unmeasured_move = None;
-        let MovePhases { detect, elect, claim, address, route, verify } = moved.phases;
+        let MovePhaseDurations { detect, elect, claim, address, route, verify } = moved.phases;
         let named = [
             ("detect", detect),
             ("elect", elect),

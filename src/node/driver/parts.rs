@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use vipd_api::problem::NameList;
 use vipd_engine::decide::Engine;
-use vipd_model::{DeclaredService, ProxyStates, ServicePart, ServicePartState, Time};
+use vipd_model::{DeclaredService, DownProxiesSummary, ServicePart, ServicePartState, Time};
 use vipd_runtime::change_log::{ChangeLogLimiter, LoggableChange};
 
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct ServiceChangeLog {
 
 /// Parts that have changed alike share a line.
 #[derive(PartialEq, Debug)]
-struct PartChangeLine {
+struct ServiceChangeLogLine {
     parts: Vec<ServicePart>,
     from: Option<ServicePartState>,
     to: Option<ServicePartState>,
@@ -29,7 +29,7 @@ impl ServiceChangeLog {
         if let Some(down) = &engine.health_summary().proxies_down {
             self.log_proxies(now, down);
         }
-        for PartChangeLine { parts, from, to, left_out } in self.due_lines(now, engine.declared()) {
+        for ServiceChangeLogLine { parts, from, to, left_out } in self.due_lines(now, engine.declared()) {
             let is_lacking = to.is_some_and(ServicePartState::is_lacking);
             let parts = NameList::of(&parts).to_string();
             let from = state_label(from);
@@ -42,7 +42,7 @@ impl ServiceChangeLog {
         }
     }
 
-    fn log_proxies(&mut self, now: Time, down: &ProxyStates) {
+    fn log_proxies(&mut self, now: Time, down: &DownProxiesSummary) {
         let Some(LoggableChange { left_out, .. }) = self.proxies_down.observe(now, &down.count) else {
             return;
         };
@@ -53,18 +53,18 @@ impl ServiceChangeLog {
         }
     }
 
-    fn due_lines(&mut self, now: Time, declared: &DeclaredService) -> Vec<PartChangeLine> {
+    fn due_lines(&mut self, now: Time, declared: &DeclaredService) -> Vec<ServiceChangeLogLine> {
         // A part's first line is its first known state.
         for entry in declared.iter().filter(|entry| entry.state != ServicePartState::Unknown) {
             self.states.entry(entry.part.clone()).or_default();
         }
-        let mut lines: Vec<PartChangeLine> = Vec::new();
+        let mut lines: Vec<ServiceChangeLogLine> = Vec::new();
         for (part, log) in &mut self.states {
             let to = declared.get(part).map(|entry| entry.state);
             let Some(LoggableChange { from, left_out }) = log.observe(now, &to) else { continue };
             match lines.iter_mut().find(|line| (line.from, line.to, line.left_out) == (from, to, left_out)) {
                 Some(line) => line.parts.push(part.clone()),
-                None => lines.push(PartChangeLine { parts: vec![part.clone()], from, to, left_out }),
+                None => lines.push(ServiceChangeLogLine { parts: vec![part.clone()], from, to, left_out }),
             }
         }
         self.states.retain(|_, log| !log.is_unused());
@@ -78,11 +78,11 @@ fn state_label(state: Option<ServicePartState>) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use vipd_model::{DeclaredServicePart, PartFault};
+    use vipd_model::{DeclaredServicePart, ServicePartFault};
 
     use super::*;
 
-    const UNBOUND: ServicePartState = ServicePartState::Lacking(PartFault::Unbound);
+    const UNBOUND: ServicePartState = ServicePartState::Lacking(ServicePartFault::Unbound);
 
     fn ports(states: impl IntoIterator<Item = ServicePartState>) -> DeclaredService {
         let entry = |(port, state)| DeclaredServicePart::new(ServicePart::Port(port), state);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     fn lines(parts: &mut ServiceChangeLog, second: u64, declared: &DeclaredService) -> Vec<String> {
-        let in_words = |line: PartChangeLine| {
+        let in_words = |line: ServiceChangeLogLine| {
             format!("{}: {} to {}", NameList::of(line.parts), state_label(line.from), state_label(line.to))
         };
         parts.due_lines(Time::from_millis(second * 1000), declared).into_iter().map(in_words).collect()

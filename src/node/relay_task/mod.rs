@@ -25,7 +25,7 @@ use vipd_datapath::relay_datapath::{
     RelayProbeResults,
 };
 use vipd_engine::decide::timing::PROBE_INTERVAL;
-use vipd_engine::decide::{Gate, Permit, RelayPlan, RelayView, SocketAction, TunnelProbeResult};
+use vipd_engine::decide::{ClientSocketAction, Gate, Permit, RelayPlan, RelayView, TunnelProbeResult};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time, TunnelSecret};
 use vipd_raft::Consensus;
@@ -145,11 +145,11 @@ impl<R: RelayDatapath> RelayTask<R> {
             let wanted = plan.borrow_and_update().socket_action;
             let began = clock::now();
             let outcome = match wanted {
-                SocketAction::Ignore => None,
-                SocketAction::Count => Some(self.kernel.count_connections().await),
-                SocketAction::Close => {
+                ClientSocketAction::Ignore => None,
+                ClientSocketAction::Count => Some(self.kernel.count_connections().await),
+                ClientSocketAction::Close => {
                     let newest = plan.clone();
-                    let is_wanted = move || newest.borrow().socket_action == SocketAction::Close;
+                    let is_wanted = move || newest.borrow().socket_action == ClientSocketAction::Close;
                     let closed = self.kernel.close_connections(is_wanted).await;
                     if let Ok(count @ 1..) = closed {
                         self.view.send_modify(|view| view.reset_total += count);
@@ -159,8 +159,8 @@ impl<R: RelayDatapath> RelayTask<R> {
             };
             // Close the connections only once. A second pass would abort legitimate connections that were opened after
             // the first.
-            let is_final = wanted == SocketAction::Ignore
-                || (wanted == SocketAction::Close && matches!(outcome, Some(Ok(_))));
+            let is_final = wanted == ClientSocketAction::Ignore
+                || (wanted == ClientSocketAction::Close && matches!(outcome, Some(Ok(_))));
             match &outcome {
                 Some(Err(error)) if fault.failed(&error.to_string()) => {
                     tracing::warn!(%error, "the open connections could not be listed");

@@ -10,11 +10,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use strum::VariantArray as _;
 
 use super::*;
-use vipd_engine::decide::PortFinding;
-use vipd_model::route::ErrorExplanation;
+use vipd_engine::decide::UnreachablePortFinding;
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{
-    DeclaredServicePart, DiskMeasurements, HostNotice, HostNoticeKind, PartFault, RoutingMode, ServicePart,
-    ServicePartState, WallMs,
+    DeclaredServicePart, DiskMeasurements, HostNotice, HostNoticeKind, RoutingMode, ServicePart,
+    ServicePartFault, ServicePartState, WallMs,
 };
 
 const NOW: Time = Time::from_millis(1_000_000);
@@ -37,12 +37,12 @@ fn an_empty_message_claims_nothing() {
 #[test]
 fn long_lists_of_proxies_are_cut() {
     let names: Vec<String> = (0..1000).map(|i| format!("{i:0500}")).collect();
-    let requests = RequestFailureReport {
+    let requests = HaproxyRejectionReport {
         rejecting_backends: names.clone(),
         broken_backends: names.clone(),
         backends_failing_in_a_row: names.clone(),
         failing_frontends: names.into_iter().map(|name| (name, RequestTally::default())).collect(),
-        ..RequestFailureReport::default()
+        ..HaproxyRejectionReport::default()
     };
     assert!(write_requests(&requests).encoded_len() < vipd_raft::REPORT_MAX_BYTES / 3);
 }
@@ -91,8 +91,8 @@ impl Dice {
         NOW.before(self.span())
     }
 
-    fn explanation(&mut self) -> ErrorExplanation {
-        ErrorExplanation { cause: self.text(), reason: self.text(), remedy: self.text() }
+    fn explanation(&mut self) -> CloudErrorExplanation {
+        CloudErrorExplanation { cause: self.text(), reason: self.text(), remedy: self.text() }
     }
 }
 
@@ -189,14 +189,18 @@ fn random_report(dice: &mut Dice) -> MemberReport {
         leads_without_quorum: dice.flag(),
         contacts: dice.few(|dice| (dice.name(), random_contact(dice))),
         service_ports: dice.few(|dice| dice.like("10.0.1.#:443")),
-        port_finding: dice.pick(&[None, Some(PortFinding::Unreachable), Some(PortFinding::BackingOff)]),
+        port_finding: dice.pick(&[
+            None,
+            Some(UnreachablePortFinding::Unreachable),
+            Some(UnreachablePortFinding::BackingOff),
+        ]),
         notice: dice.maybe(random_notice),
     };
     MemberReport { peer, haproxy, requests, aws, forwarding: forwarding.unwrap_or_default(), disk, has_vip }
 }
 
-fn random_requests(dice: &mut Dice) -> RequestFailureReport {
-    RequestFailureReport {
+fn random_requests(dice: &mut Dice) -> HaproxyRejectionReport {
+    HaproxyRejectionReport {
         stays_full: dice.flag(),
         delay: dice.maybe(Dice::text),
         serves_nobody: dice.flag(),
@@ -215,7 +219,7 @@ fn random_requests(dice: &mut Dice) -> RequestFailureReport {
     }
 }
 
-fn random_forwarding(dice: &mut Dice) -> ForwardingReport {
+fn random_forwarding(dice: &mut Dice) -> RelayDetailsReport {
     let until = dice.maybe(|dice| NOW + Duration::from_secs(dice.number().into()));
     let status = RelayStatus {
         remaining_connections: dice.maybe(|dice| (dice.number().into(), until)),
@@ -223,7 +227,7 @@ fn random_forwarding(dice: &mut Dice) -> ForwardingReport {
         forwards_to: dice.maybe(Dice::name),
         is_stalled: dice.flag(),
     };
-    ForwardingReport { status, has_counted_connections: dice.flag(), route_lag: dice.maybe(Dice::span) }
+    RelayDetailsReport { status, has_counted_connections: dice.flag(), route_lag: dice.maybe(Dice::span) }
 }
 
 fn random_member(dice: &mut Dice) -> MemberDescription {
@@ -248,7 +252,7 @@ fn random_part(dice: &mut Dice) -> DeclaredServicePart {
         ServicePartState::Unknown,
         ServicePartState::Served,
         ServicePartState::HostOnly,
-        ServicePartState::Lacking(PartFault::Down),
+        ServicePartState::Lacking(ServicePartFault::Down),
     ];
     DeclaredServicePart {
         part: dice.pick(&parts),
@@ -264,8 +268,8 @@ fn random_wrong_route(dice: &mut Dice) -> (RouteKey, Option<EniId>) {
     (dice.pick(&[overlay, elastic]), dice.maybe(|dice| dice.like("eni-#")))
 }
 
-fn random_contact(dice: &mut Dice) -> PeerContact {
-    PeerContact {
+fn random_contact(dice: &mut Dice) -> PeerConnectivity {
+    PeerConnectivity {
         is_restart_awaited: dice.flag(),
         is_missed: dice.flag(),
         serves: dice.maybe(Dice::flag),

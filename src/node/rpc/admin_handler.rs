@@ -18,7 +18,7 @@ use vipd_api::words::AdminFailureKind;
 use vipd_api::words::REASSIGNMENT;
 use vipd_config::reachable_address;
 use vipd_engine::decide::{
-    ControlResponse, MembershipRequest, MoveInitiator, OperatorOrder, PausePolicy, RequestRefusal,
+    ControlResponse, MembershipRequest, MoveInitiator, OperatorOrder, PausedMovePolicy, RequestRefusal,
     RequestedAction, TransferMode,
 };
 use vipd_engine::ledger::SwitchoverReason;
@@ -38,7 +38,7 @@ pub enum DriverQuery {
     Request {
         operator: String,
         action: RequestedAction,
-        pause_policy: PausePolicy,
+        pause_policy: PausedMovePolicy,
         is_forced: bool,
         wait: Duration,
         reply: oneshot::Sender<Result<ControlResponse, RequestRefusal>>,
@@ -179,7 +179,7 @@ impl HaproxyFilesError {
 }
 
 /// Runs diagnostic checks on this member and its environment. Implemented by the `doctor` module.
-pub trait MemberExaminer: Send + Sync + 'static {
+pub trait MemberDoctor: Send + Sync + 'static {
     /// The smallest AWS policies that this member's configuration needs. `status` is this member's own view.
     fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies>;
 
@@ -278,7 +278,7 @@ fn reset_warning(status: &proto::Status, to: &str) -> Option<String> {
 pub struct AdminHandler {
     queries: mpsc::Sender<DriverQuery>,
     consensus: tokio::sync::watch::Receiver<Option<Consensus>>,
-    examiner: Arc<OnceLock<Arc<dyn MemberExaminer>>>,
+    examiner: Arc<OnceLock<Arc<dyn MemberDoctor>>>,
     /// What vipd's start waits for, such as a port. There is no `examiner` meanwhile.
     start_wait: tokio::sync::watch::Sender<Option<String>>,
     /// The source of the revocation lists that other members ask for. `None` without TLS.
@@ -321,12 +321,12 @@ impl AdminHandler {
         Self { caller: Arc::new(who), ..self.clone() }
     }
 
-    /// Sets the `MemberExaminer` for this member. Only the first call has an effect.
-    pub fn set_examiner(&self, examiner: Arc<dyn MemberExaminer>) {
+    /// Sets the `MemberDoctor` for this member. Only the first call has an effect.
+    pub fn set_examiner(&self, examiner: Arc<dyn MemberDoctor>) {
         let _ = self.examiner.set(examiner);
     }
 
-    fn examiner(&self) -> Result<&dyn MemberExaminer, AdminFailure> {
+    fn examiner(&self) -> Result<&dyn MemberDoctor, AdminFailure> {
         self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting_failure())
     }
 
@@ -424,16 +424,16 @@ impl AdminHandler {
         action: RequestedAction,
         force: bool,
         wait_ms: u64,
-    ) -> Result<ControlResponse, LocalRequestError> {
-        let pause_policy = if force { PausePolicy::Move } else { PausePolicy::Refuse };
+    ) -> Result<ControlResponse, LocalAdminRequestError> {
+        let pause_policy = if force { PausedMovePolicy::Move } else { PausedMovePolicy::Refuse };
         let wait = request_wait(wait_ms);
         let operator = self.caller.name.clone();
         let query =
             |reply| DriverQuery::Request { operator, action, pause_policy, is_forced: force, wait, reply };
         match self.query_driver(query).await? {
             Ok(answer) => Ok(answer),
-            Err(RequestRefusal::NotLeader) => Err(LocalRequestError::NotLeader),
-            Err(refusal) => Err(LocalRequestError::Failed(AdminFailure::from(&refusal))),
+            Err(RequestRefusal::NotLeader) => Err(LocalAdminRequestError::NotLeader),
+            Err(refusal) => Err(LocalAdminRequestError::Failed(AdminFailure::from(&refusal))),
         }
     }
 
@@ -488,7 +488,7 @@ impl AdminHandler {
         request: proto::TransferLeaderRequest,
     ) -> Result<proto::TransferLeaderResponse, AdminFailure> {
         match self.transfer_locally(&request).await {
-            Err(LocalRequestError::NotLeader) => {}
+            Err(LocalAdminRequestError::NotLeader) => {}
             result => return result.map_err(AdminFailure::from),
         }
         let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
@@ -516,7 +516,7 @@ impl AdminHandler {
         request: proto::OrderRequest,
     ) -> Result<proto::StandingOrders, AdminFailure> {
         match self.order_locally(&request).await {
-            Err(LocalRequestError::NotLeader) => {}
+            Err(LocalAdminRequestError::NotLeader) => {}
             result => return result.map_err(AdminFailure::from),
         }
         let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
@@ -528,20 +528,20 @@ impl AdminHandler {
 
     /// Applies the requested membership change, if any, and returns the list of members.
     pub async fn members(&self, request: proto::MembersRequest) -> Result<proto::Members, AdminFailure> {
-        self.members_for(request, AdminRequestSender::Operator).await
+        self.members_for(request, AdminRequestOrigin::Operator).await
     }
 
     async fn members_for(
         &self,
         request: proto::MembersRequest,
-        asked: AdminRequestSender,
+        asked: AdminRequestOrigin,
     ) -> Result<proto::Members, AdminFailure> {
         let moved = match (self.members_locally(&request).await, asked) {
             (Ok(MembersRequestOutcome::Done(members)), _) => return Ok(members),
             // This member is the one being removed, and was the owner. It has now handed over the VIP, so delegate the
             // removal itself to the new leader.
             (Ok(MembersRequestOutcome::HandedOver(moved)), _) => moved,
-            (Err(LocalRequestError::NotLeader), AdminRequestSender::Operator) => None,
+            (Err(LocalAdminRequestError::NotLeader), AdminRequestOrigin::Operator) => None,
             (Err(undone), _) => return Err(undone.into()),
         };
         let deadline = request_wait(request.wait_ms) + LEADER_TIMEOUT;
@@ -556,7 +556,7 @@ impl AdminHandler {
     async fn members_locally(
         &self,
         request: &proto::MembersRequest,
-    ) -> Result<MembersRequestOutcome, LocalRequestError> {
+    ) -> Result<MembersRequestOutcome, LocalAdminRequestError> {
         if let Some(change) = parse_member_change(request)? {
             match self
                 .request_from_engine(RequestedAction::Members(change), request.force, request.wait_ms)
@@ -580,7 +580,7 @@ impl AdminHandler {
     async fn order_locally(
         &self,
         request: &proto::OrderRequest,
-    ) -> Result<proto::StandingOrders, LocalRequestError> {
+    ) -> Result<proto::StandingOrders, LocalAdminRequestError> {
         let what = parse_order(request)?;
         // Read the status before the move. Only the owner knows whether a move resets connections, and afterwards this
         // member is no longer the owner.
@@ -610,7 +610,7 @@ impl AdminHandler {
     async fn transfer_locally(
         &self,
         request: &proto::TransferLeaderRequest,
-    ) -> Result<proto::TransferLeaderResponse, LocalRequestError> {
+    ) -> Result<proto::TransferLeaderResponse, LocalAdminRequestError> {
         let what = RequestedAction::Transfer {
             to: request.to.as_deref().map(parse_member_name).transpose()?,
             reason: SwitchoverReason::by_operator(),
@@ -685,7 +685,7 @@ impl AdminHandler {
                 DelegatedResponse::Orders(self.order_locally(&request).await?)
             }
             DelegatedCommand::Members(request) => {
-                DelegatedResponse::Members(self.members_for(request, AdminRequestSender::Member).await?)
+                DelegatedResponse::Members(self.members_for(request, AdminRequestOrigin::Member).await?)
             }
         })
     }
@@ -697,7 +697,7 @@ pub mod fuzz;
 
 /// The sender of a request. If this member is not the leader, it delegates operators' requests to the leader, and
 /// refuses requests from other members.
-enum AdminRequestSender {
+enum AdminRequestOrigin {
     Operator,
     Member,
 }
@@ -707,22 +707,22 @@ enum MembersRequestOutcome {
     HandedOver(Option<proto::Move>),
 }
 
-enum LocalRequestError {
+enum LocalAdminRequestError {
     NotLeader,
     Failed(AdminFailure),
 }
 
-impl From<AdminFailure> for LocalRequestError {
+impl From<AdminFailure> for LocalAdminRequestError {
     fn from(failure: AdminFailure) -> Self {
-        LocalRequestError::Failed(failure)
+        LocalAdminRequestError::Failed(failure)
     }
 }
 
-impl From<LocalRequestError> for AdminFailure {
-    fn from(undone: LocalRequestError) -> Self {
+impl From<LocalAdminRequestError> for AdminFailure {
+    fn from(undone: LocalAdminRequestError) -> Self {
         match undone {
-            LocalRequestError::NotLeader => AdminFailure::no_leader(),
-            LocalRequestError::Failed(failure) => failure,
+            LocalAdminRequestError::NotLeader => AdminFailure::no_leader(),
+            LocalAdminRequestError::Failed(failure) => failure,
         }
     }
 }

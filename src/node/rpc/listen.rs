@@ -25,7 +25,7 @@ use vipd_transport::conn::limiter::ConnectionLimiter;
 use vipd_transport::conn::limits::{self, Http2Limits};
 use vipd_transport::conn::socket::{UnixSocketAuthenticator, UnixSocketError};
 use vipd_transport::conn::truncate_errors::TruncateErrorsLayer;
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 /// Why a port or socket cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ fn server(bounds: &Http2Limits, age: ConnectionAgeLimits) -> Server<GrpcServerLa
 /// Binds and serves the peer port, which carries both gRPC calls and lifelines.
 pub async fn open_peer_port(
     config: &Config,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     service: PeerServer<PeerService>,
     lifelines: LifelineAcceptor,
     handler: &AdminHandler,
@@ -80,7 +80,7 @@ pub async fn open_peer_port(
 /// Serves a peer port that is already bound. The connection limits for non-members apply to all source addresses.
 pub fn serve_peers(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     service: PeerServer<PeerService>,
     lifelines: LifelineAcceptor,
 ) {
@@ -90,7 +90,7 @@ pub fn serve_peers(
 /// Like [`serve_peers`], but `age` sets the maximum connection age. Lifelines have no maximum age.
 pub fn serve_peers_until(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     service: PeerServer<PeerService>,
     lifelines: LifelineAcceptor,
     age: ConnectionAgeLimits,
@@ -100,7 +100,7 @@ pub fn serve_peers_until(
 
 fn serve_members(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     service: PeerServer<PeerService>,
     lifelines: LifelineAcceptor,
     limiter: ConnectionLimiter,
@@ -141,7 +141,7 @@ pub fn open_admin_socket(config: &Config, routes: Routes) -> Result<(), ListenEr
 /// Serves `routes` on the operators' TCP port. `handler` tells the operators why the port is not open yet.
 pub async fn open_admin_port(
     config: &Config,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     routes: Routes,
     handler: &AdminHandler,
 ) -> Result<(), ListenError> {
@@ -165,14 +165,14 @@ pub async fn admin_routes(handler: AdminHandler) -> Result<Routes, ListenError> 
 }
 
 /// Serves an operators' port that is already bound.
-pub fn serve_operators(listener: TcpListener, transport: &ClusterTransport, routes: Routes) {
+pub fn serve_operators(listener: TcpListener, transport: &TransportSecurity, routes: Routes) {
     serve_operators_until(listener, transport, routes, ConnectionAgeLimits::USUAL);
 }
 
 /// Like [`serve_operators`], but `age` sets the maximum connection age.
 pub fn serve_operators_until(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     routes: Routes,
     age: ConnectionAgeLimits,
 ) {

@@ -33,7 +33,7 @@ use vipd_api::words::ClusterState;
 use vipd_config::Config;
 use vipd_engine::decide::{DelayedMove, Engine, RaftRole};
 use vipd_model::route::UnmanagedRoute;
-use vipd_model::{EniId, Name, ServiceCounts, Time, WallMs, millis};
+use vipd_model::{ConnectionAndServerCounts, EniId, Name, Time, WallMs, millis};
 use vipd_raft::{DataLossKind, ReceivedReports, StrayHost};
 use vipd_runtime::dns::DnsLookupError;
 use vipd_transport::tls::TlsCredentials;
@@ -93,12 +93,12 @@ pub struct StatusInputs<'a> {
     /// What this member knows of HAProxy's files.
     pub haproxy_cfg: &'a watch::Receiver<Option<proto::HaproxyCfg>>,
     /// This member's connections and servers.
-    pub counts: &'a watch::Receiver<Option<ServiceCounts>>,
+    pub counts: &'a watch::Receiver<Option<ConnectionAndServerCounts>>,
 }
 
 /// What the clients get.
 #[derive(Debug)]
-pub(crate) struct VerdictDetails {
+pub(crate) struct ServiceVerdictDetails {
     pub verdict: Verdict,
     pub outage: Option<proto::Problem>,
     /// The members to which the failing routes lead.
@@ -112,7 +112,7 @@ impl StatusInputs<'_> {
         let members = self.members();
         let vips = self.vip_routes();
         let of_members = self.member_problems(&members);
-        let VerdictDetails { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
+        let ServiceVerdictDetails { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -157,7 +157,7 @@ impl StatusInputs<'_> {
     }
 
     /// The judgement about the clients costs less than the whole status.
-    pub(crate) fn verdict_details(&self) -> VerdictDetails {
+    pub(crate) fn verdict_details(&self) -> ServiceVerdictDetails {
         let members = self.members();
         self.judge(&members, &self.vip_routes(), &self.member_problems(&members))
     }
@@ -179,10 +179,10 @@ impl StatusInputs<'_> {
         members: &[ObservedMember<'_>],
         vips: &[proto::VipRoutes],
         problems: &[proto::Problem],
-    ) -> VerdictDetails {
+    ) -> ServiceVerdictDetails {
         // A host outside the cluster receives no reports, so it cannot tell whether clients are served.
         if self.is_outside_cluster() {
-            return VerdictDetails {
+            return ServiceVerdictDetails {
                 verdict: Verdict::Unknown,
                 outage: None,
                 failing_members: BTreeSet::new(),
@@ -194,7 +194,7 @@ impl StatusInputs<'_> {
         if worst <= Verdict::Unknown
             && let Some(unmanaged) = self.unmanaged_outage(members)
         {
-            return VerdictDetails {
+            return ServiceVerdictDetails {
                 verdict: Verdict::ProbablyNotServed,
                 outage: Some(unmanaged),
                 failing_members,
@@ -211,7 +211,7 @@ impl StatusInputs<'_> {
             Verdict::NotServed if routes.iter().any(|route| route.verdict != worst) => Verdict::PartlyServed,
             _ => worst,
         };
-        VerdictDetails {
+        ServiceVerdictDetails {
             verdict,
             outage: self.outage(members, &routes, problems, may_be_outdated),
             failing_members,

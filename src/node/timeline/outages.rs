@@ -46,7 +46,7 @@ pub(crate) struct ServiceFailure {
 
 /// The part of an outage that this member has recorded, and not ended.
 #[derive(Debug)]
-struct OpenOutagePart {
+struct OngoingOutageSegment {
     entry: TimelineRecord,
     failure: ServiceFailure,
     has_majority: bool,
@@ -65,7 +65,7 @@ struct MajoritySpan {
 
 #[derive(Debug, Default)]
 pub(crate) struct OutageRecorder {
-    open_part: Option<OpenOutagePart>,
+    open_part: Option<OngoingOutageSegment>,
     /// The beginning of a failure that is too young for an entry.
     pending_failure_since: Option<Time>,
     /// The newest span comes first.
@@ -123,7 +123,7 @@ impl OutageRecorder {
             has_majority,
         };
         self.open_part =
-            Some(OpenOutagePart { entry: timeline.add(at, detail), failure, has_majority, number });
+            Some(OngoingOutageSegment { entry: timeline.add(at, detail), failure, has_majority, number });
     }
 
     fn beginning(&self, now: StepTime, failure: &ServiceFailure, has_majority: bool) -> Time {
@@ -186,7 +186,7 @@ fn before(time: WallMs, span: Duration) -> WallMs {
     WallMs(time.0.saturating_sub(millis(span)))
 }
 
-impl OpenOutagePart {
+impl OngoingOutageSegment {
     /// Returns true if `failure` needs no part of its own. A problem's summary is not compared, because it has figures.
     fn covers(&self, failure: &ServiceFailure, has_majority: bool) -> bool {
         let old = &self.failure.problem;

@@ -44,7 +44,7 @@ pub(crate) fn handover_command(text: &str) -> LedgerCommand {
 
 /// Returns a valid log that starts at index 0 and contains every kind of command.
 pub(crate) fn commands() -> Vec<RaftLogEntry> {
-    use vipd_engine::ledger::{MovePhases, ZonalLayout};
+    use vipd_engine::ledger::{MovePhaseDurations, ZonalLayout};
     use vipd_model::{Epoch, RouteKey};
     let name = |text: &str| text.parse().expect("a name");
     let route = |table: &str| RouteKey::Overlay {
@@ -52,7 +52,8 @@ pub(crate) fn commands() -> Vec<RaftLogEntry> {
         vip: "192.168.77.10/32".parse().expect("a VIP"),
     };
     let routes = vec![route("rtb-0a"), route("rtb-0b")];
-    let phases = MovePhases { detect: Some(312_000), elect: Some(9_000), ..MovePhases::default() };
+    let phases =
+        MovePhaseDurations { detect: Some(312_000), elect: Some(9_000), ..MovePhaseDurations::default() };
     let claim = |member: &str, at| LedgerCommand::Claim {
         member: name(member),
         term: Term(3),

@@ -196,7 +196,7 @@ fn invalid_messages_are_refused() {
 
 /// Returns the largest ledger that correct members can produce.
 fn largest_ledger() -> Ledger {
-    use vipd_engine::ledger::{MoveKind, MovePhases, MoveRecord};
+    use vipd_engine::ledger::{MoveKind, MovePhaseDurations, MoveRecord};
     use vipd_model::{Epoch, RouteKey};
     let name = |i: usize| -> vipd_model::Name { format!("{i:063}").parse().unwrap() };
     let us = Some(u64::MAX);
@@ -211,7 +211,7 @@ fn largest_ledger() -> Ledger {
         at: WallMs(u64::MAX),
         total_us: us,
         in_sync: true,
-        phases: MovePhases { detect: us, elect: us, claim: us, address: us, route: us, verify: us },
+        phases: MovePhaseDurations { detect: us, elect: us, claim: us, address: us, route: us, verify: us },
         request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); REQUEST_IDS_KEPT],
     };
     let vip = "192.168.77.10/32".parse().unwrap();
@@ -366,11 +366,11 @@ fn an_oversized_command_is_refused() {
     let fits = handover_command(&"x".repeat(MAX_COMMAND_BYTES - 120));
     assert!(encode_command(&fits).is_ok());
     let long = handover_command(&"x".repeat(MAX_COMMAND_BYTES));
-    assert_matches!(encode_command(&long), Err(CodecError::TooLong { .. }));
+    assert_matches!(encode_command(&long), Err(RaftCodecError::TooLong { .. }));
     assert!(entry(1, 1, EntryPayload::Normal(long)).to_proto().is_err());
     // The longest `Moved` command must fit. It has 64 request ids of 64 bytes each.
     let ids = vec!["r".repeat(64); vipd_engine::ledger::REQUEST_IDS_KEPT];
-    let phases = vipd_engine::ledger::MovePhases { detect: Some(u64::MAX), ..Default::default() };
+    let phases = vipd_engine::ledger::MovePhaseDurations { detect: Some(u64::MAX), ..Default::default() };
     let epoch = vipd_model::Epoch(MAX_TERM_OR_INDEX);
     let moved = LedgerCommand::Moved { epoch, phases, total_us: u64::MAX, in_sync: true, request_ids: ids };
     assert!(encode_command(&moved).is_ok());

@@ -48,7 +48,7 @@ async fn fault_31_a_half_open_connection_is_replaced() {
     let (address, links) = (
         address.to_string(),
         PeerConnectionPool::new(
-            Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
+            Arc::new(GrpcDialer::new(TransportSecurity::Insecure)),
             HelloRequest::default(),
             ConnectionRenewalAges::DEFAULT,
         ),
@@ -125,7 +125,7 @@ async fn serve(
 async fn renewing_a_connection_delays_no_call() {
     let (events, _) = tokio::sync::mpsc::channel(1);
     let (starting, _dir) =
-        crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+        crate::tests::starting(Arc::new(GrpcDialer::new(TransportSecurity::Insecure)), events);
     let server = tonic::transport::Server::builder().max_connection_age(Duration::from_secs(3));
     let address = serve(&starting, server).await.to_string();
 
@@ -151,7 +151,7 @@ async fn renewing_a_connection_delays_no_call() {
 async fn a_new_certificate_renews_the_connection_once() {
     let (events, _) = tokio::sync::mpsc::channel(1);
     let (starting, _dir) =
-        crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+        crate::tests::starting(Arc::new(GrpcDialer::new(TransportSecurity::Insecure)), events);
     let address = serve(&starting, tonic::transport::Server::builder()).await.to_string();
     let connected = Arc::new(AtomicUsize::new(0));
     let links = PeerConnectionPool::new(
@@ -177,7 +177,7 @@ async fn a_new_certificate_renews_the_connection_once() {
 /// alive.
 async fn single_connection_proxy() -> (String, tokio::sync::oneshot::Receiver<()>, impl Sized) {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let member = crate::tests::starting(Arc::new(GrpcDialer::new(ClusterTransport::Insecure)), events);
+    let member = crate::tests::starting(Arc::new(GrpcDialer::new(TransportSecurity::Insecure)), events);
     let server = serve(&member.0, tonic::transport::Server::builder()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -209,7 +209,7 @@ async fn an_old_connection_closes_without_a_replacement() {
         max_age: Duration::from_millis(600),
         ..ConnectionRenewalAges::DEFAULT
     };
-    let dial = Arc::new(GrpcDialer::with_closing_age(ClusterTransport::Insecure, NEVER));
+    let dial = Arc::new(GrpcDialer::with_closing_age(TransportSecurity::Insecure, NEVER));
     let links = PeerConnectionPool::new(dial, greeting(), renewal);
     let call =
         || links.call("az-b", &address, TEST_TIMEOUT, |mut c| async move { c.hello(greeting()).await });
@@ -226,7 +226,7 @@ async fn an_old_connection_closes_without_a_replacement() {
 #[tokio::test]
 async fn an_idle_connection_closes_at_maximum_age() {
     let (address, end, _member) = single_connection_proxy().await;
-    let dial = GrpcDialer::with_closing_age(ClusterTransport::Insecure, Duration::from_millis(500));
+    let dial = GrpcDialer::with_closing_age(TransportSecurity::Insecure, Duration::from_millis(500));
     let mut client = PeerRpcClient::new(dial.dial("az-b", &address).unwrap());
     client.hello(greeting()).await.expect("the first connection");
     let _ = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the client closes the connection");

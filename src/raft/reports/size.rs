@@ -200,7 +200,7 @@ fn drop_the_rest(mine: &mut proto::Member) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ReportExchange;
+    use super::super::MemberReportExchange;
     use super::*;
 
     #[test]
@@ -219,7 +219,7 @@ mod tests {
             member(&|m| m.restart_for = vec![String::new(); 4000]),
         ];
         for member in long {
-            let reports = ReportExchange::default();
+            let reports = MemberReportExchange::default();
             let refused = reports.exchange(member.clone()).unwrap_err().to_string();
             assert!(refused.contains("an honest one has 16384"), "{refused}");
             assert!(reports.watch_received().borrow().is_empty());
@@ -236,7 +236,7 @@ mod tests {
             m.configured_tables = (0..200).map(table).collect();
             m.config_refused = "x".repeat(2000);
         });
-        let reports = ReportExchange::default();
+        let reports = MemberReportExchange::default();
         reports.set_own_report(honest.clone(), |_, _| false);
         assert_eq!(reports.exchange(honest.clone()).unwrap(), honest, "the report is not truncated");
     }

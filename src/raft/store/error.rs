@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::codec::CodecError;
+use crate::codec::RaftCodecError;
 use vipd_model::ClusterId;
 
 /// An error from the store. Each message explains what is wrong, where, and what to do about it.
@@ -41,7 +41,7 @@ pub enum StoreError {
     #[error("{what} has {found} bytes, more than {max}")]
     TooLarge { what: &'static str, found: usize, max: usize },
     #[error(transparent)]
-    Codec(#[from] CodecError),
+    Codec(#[from] RaftCodecError),
     #[error("a snapshot cannot be written: {0}")]
     Ledger(#[source] serde_json::Error),
     #[error("sled: {0}")]

@@ -60,14 +60,14 @@ pub(super) struct UnsavedAppend {
 }
 
 /// The state that the flusher thread needs to make changes durable.
-pub(super) struct DiskSaver {
+pub(super) struct FlushThreadState {
     core: Arc<StoreCore>,
     disk: Box<dyn DiskSync>,
     mark: SaveMarkFile,
     space: DiskSpaceReserve,
 }
 
-impl DiskSaver {
+impl FlushThreadState {
     pub(super) fn new(
         core: Arc<StoreCore>,
         disk: Box<dyn DiskSync>,
@@ -191,7 +191,7 @@ pub(super) struct FlushThreadHandle {
 }
 
 impl FlushThreadHandle {
-    pub(super) fn start(saver: DiskSaver) -> Result<Self, StoreError> {
+    pub(super) fn start(saver: FlushThreadState) -> Result<Self, StoreError> {
         let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
         let thread = std::thread::Builder::new().name("store-flush".to_owned());
         let thread = thread.spawn(move || saver.run(jobs)).map_err(StoreError::Thread)?;

@@ -13,7 +13,7 @@ use crate::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use vipd_engine::ledger::Ledger;
 use vipd_runtime::fault;
 
-use super::DurableState;
+use super::DurableMemberState;
 use super::error::StoreError;
 
 /// The ledger, with the `index` and `term` of the last applied entry. Both are zero until an entry is applied.
@@ -26,7 +26,7 @@ pub struct AppliedLedger {
 
 /// Applies committed entries, and publishes the ledger.
 pub struct LedgerStateMachine {
-    store: Arc<dyn DurableState>,
+    store: Arc<dyn DurableMemberState>,
     ledger: Arc<Ledger>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
@@ -35,7 +35,7 @@ pub struct LedgerStateMachine {
 
 impl LedgerStateMachine {
     /// Creates the state machine, and restores the ledger from the stored snapshot if there is one.
-    pub fn new(store: Arc<dyn DurableState>) -> Result<Self, StoreError> {
+    pub fn new(store: Arc<dyn DurableMemberState>) -> Result<Self, StoreError> {
         let (applied, _) = watch::channel(AppliedLedger::default());
         let mut machine = Self {
             store: Arc::clone(&store),
@@ -146,7 +146,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
 /// Makes a snapshot of the ledger as it was when the builder was created.
 pub struct LedgerSnapshotBuilder {
-    store: Arc<dyn DurableState>,
+    store: Arc<dyn DurableMemberState>,
     ledger: Arc<Ledger>,
     meta: SnapshotMeta,
 }

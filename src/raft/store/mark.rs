@@ -21,7 +21,7 @@ const MAGIC: [u8; 4] = *b"vipd";
 const USED_BYTES: usize = 36;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct SaveMark {
+pub(super) struct SaveProgressMark {
     pub incarnation: u64,
     /// The value of `StoreHead::change_count` when the last save began.
     pub begun_change: u64,
@@ -34,7 +34,7 @@ pub(super) struct SaveMark {
 pub(super) enum SaveMarkContents {
     /// Nothing was written yet.
     Empty,
-    Valid(SaveMark),
+    Valid(SaveProgressMark),
     NewerFormat(u32),
     Unreadable,
 }
@@ -42,11 +42,11 @@ pub(super) enum SaveMarkContents {
 #[derive(Debug)]
 pub(super) struct SaveMarkFile {
     file: File,
-    current: SaveMark,
+    current: SaveProgressMark,
     writes: u64,
 }
 
-impl SaveMark {
+impl SaveProgressMark {
     fn encode(&self) -> Vec<u8> {
         let mut slot = MAGIC.to_vec();
         slot.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -126,11 +126,11 @@ impl SaveMarkFile {
         let mut bytes = Vec::new();
         (&file).take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes)?;
         let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
-        let found = pick_newer(SaveMark::decode(one), SaveMark::decode(other));
+        let found = pick_newer(SaveProgressMark::decode(one), SaveProgressMark::decode(other));
         let current = match found {
             SaveMarkContents::Valid(current) => current,
             SaveMarkContents::Empty | SaveMarkContents::NewerFormat(_) | SaveMarkContents::Unreadable => {
-                SaveMark::default()
+                SaveProgressMark::default()
             }
         };
         Ok((Self { file, current, writes: 0 }, found))
@@ -138,7 +138,7 @@ impl SaveMarkFile {
 
     /// Resets the mark for a new `incarnation`, and syncs it to disk.
     pub(super) fn reset(&mut self, incarnation: u64) -> io::Result<()> {
-        self.current = SaveMark { incarnation, begun_change: 0, saved_change: 0 };
+        self.current = SaveProgressMark { incarnation, begun_change: 0, saved_change: 0 };
         self.write()?;
         self.write()?;
         self.file.sync_all()
@@ -174,20 +174,20 @@ impl SaveMarkFile {
 #[cfg(debug_assertions)]
 pub(super) fn fuzz(bytes: &[u8]) {
     let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
-    let _: SaveMarkContents = pick_newer(SaveMark::decode(one), SaveMark::decode(other));
+    let _: SaveMarkContents = pick_newer(SaveProgressMark::decode(one), SaveProgressMark::decode(other));
     let mut sealed = one.get(..USED_BYTES - 4).unwrap_or(one).to_vec();
     sealed.extend_from_slice(&crc32(0, &sealed).to_le_bytes());
-    if let SaveMarkContents::Valid(marked) = SaveMark::decode(&sealed) {
-        assert_eq!(SaveMark::decode(&marked.encode()), SaveMarkContents::Valid(marked));
+    if let SaveMarkContents::Valid(marked) = SaveProgressMark::decode(&sealed) {
+        assert_eq!(SaveProgressMark::decode(&marked.encode()), SaveMarkContents::Valid(marked));
     }
 }
 
 /// Returns an example mark file with both slots filled, in the layout that `SaveMarkFile::write` produces.
 #[cfg(any(test, debug_assertions))]
 pub(super) fn example() -> Vec<u8> {
-    let mut slots = SaveMark { incarnation: 99, begun_change: 812, saved_change: 811 }.encode();
+    let mut slots = SaveProgressMark { incarnation: 99, begun_change: 812, saved_change: 811 }.encode();
     slots.resize(SLOT_BYTES, 0);
-    slots.extend(SaveMark { incarnation: 99, begun_change: 812, saved_change: 812 }.encode());
+    slots.extend(SaveProgressMark { incarnation: 99, begun_change: 812, saved_change: 812 }.encode());
     slots
 }
 
@@ -208,13 +208,13 @@ mod tests {
         mark.begin_save(1).unwrap();
         mark.finish_save(1).unwrap();
         mark.begin_save(2).unwrap();
-        let begun = SaveMark { incarnation: 7, begun_change: 2, saved_change: 1 };
+        let begun = SaveProgressMark { incarnation: 7, begun_change: 2, saved_change: 1 };
         assert_eq!(reread(dir.path()), SaveMarkContents::Valid(begun));
         let path = dir.path().join("mark");
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[10] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
-        let saved = SaveMark { incarnation: 7, begun_change: 1, saved_change: 1 };
+        let saved = SaveProgressMark { incarnation: 7, begun_change: 1, saved_change: 1 };
         assert_eq!(reread(dir.path()), SaveMarkContents::Valid(saved));
         bytes[SLOT_BYTES + 10] ^= 1;
         std::fs::write(&path, &bytes).unwrap();

@@ -54,10 +54,10 @@ pub use self::flush::{DiskSync, FatalErrorHandler};
 pub use self::log::StoreLogReader;
 pub use self::machine::{AppliedLedger, LedgerSnapshotBuilder, LedgerStateMachine};
 pub use self::monitor::monitor_disk;
-pub use self::stable::{DiskProbeResult, DurableState};
+pub use self::stable::{DiskProbeResult, DurableMemberState};
 
 use self::core::StoreCore;
-use self::flush::{DiskSaver, FlushThreadHandle};
+use self::flush::{FlushThreadHandle, FlushThreadState};
 use self::space::DiskSpaceReserve;
 
 /// A handle to a member's open data directory. Cheap to clone. Dropping the last clone waits for saves in progress, and
@@ -96,7 +96,7 @@ impl RaftStore {
         let file = File::open(dir::db_file(dir)).map_err(StoreError::unwritable(dir))?;
         let space = DiskSpaceReserve::open(dir).map_err(StoreError::unwritable(dir))?;
         let core = Arc::new(core);
-        let mut saver = DiskSaver::new(core.clone(), disk(file), mark, space);
+        let mut saver = FlushThreadState::new(core.clone(), disk(file), mark, space);
         // Sync the data that was just loaded, because from now on it is treated as durable. If the previous process was
         // killed between sled's flush and fdatasync(2), its last data is only in the kernel's cache.
         saver.save()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::stable::{DiskProbeResult, DurableState};
+use super::stable::{DiskProbeResult, DurableMemberState};
 use vipd_engine::decide::Event;
 use vipd_model::DiskMeasurements;
 use vipd_model::disk::STALLED_SYNC;
@@ -27,7 +27,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Probes the disk in a loop, and sends [`Event::DiskMeasurements`] after each probe. Once a probe has hung for `STALLED_SYNC`, the
 /// event is also sent every second. The loop stops if the store can no longer be probed.
-pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Event>) {
+pub async fn monitor_disk(store: Arc<dyn DurableMemberState>, events: mpsc::Sender<Event>) {
     let mut monitor = DiskMonitor::default();
     loop {
         let mut pending = store.probe();

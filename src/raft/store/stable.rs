@@ -26,7 +26,7 @@ pub struct DiskProbeResult {
 }
 
 /// A member's durable state, other than its log and its vote. Each setter's future resolves once the value is durable.
-pub trait DurableState: Send + Sync + 'static {
+pub trait DurableMemberState: Send + Sync + 'static {
     /// This data directory's random Raft id, never zero.
     fn incarnation(&self) -> Incarnation;
 
@@ -122,7 +122,7 @@ pub trait DurableState: Send + Sync + 'static {
     fn no_ledger(&self) -> StoreError;
 }
 
-impl DurableState for RaftStore {
+impl DurableMemberState for RaftStore {
     fn incarnation(&self) -> Incarnation {
         Incarnation(self.core.head().incarnation)
     }

@@ -22,7 +22,7 @@ use super::limiter::{ConnectionLimitError, ConnectionLimiter, ConnectionSlot};
 use super::limits;
 use super::socket::UnixSocketAuthenticator;
 use crate::tls::{
-    AccessRole, CallerPrincipal, ClusterTransport, ListenerPortKind, MaybeTlsStream, TransportConnectError,
+    AccessRole, CallerPrincipal, ListenerPortKind, MaybeTlsStream, TransportConnectError, TransportSecurity,
 };
 use vipd_runtime::log_limit::RequestLogLimiter;
 
@@ -112,14 +112,14 @@ fn keep_slot(slot: ConnectionSlot, principal: &CallerPrincipal) -> Option<Connec
 /// Authenticates the incoming connections on one port. Cheap to clone.
 #[derive(Clone)]
 pub struct ConnectionAcceptor {
-    transport: ClusterTransport,
+    transport: TransportSecurity,
     port: ListenerPortKind,
     limiter: ConnectionLimiter,
     log_limiter: Arc<RequestLogLimiter>,
 }
 
 impl ConnectionAcceptor {
-    pub fn new(transport: &ClusterTransport, port: ListenerPortKind, limiter: ConnectionLimiter) -> Self {
+    pub fn new(transport: &TransportSecurity, port: ListenerPortKind, limiter: ConnectionLimiter) -> Self {
         Self { transport: transport.clone(), port, limiter, log_limiter: Arc::default() }
     }
 
@@ -164,7 +164,7 @@ impl ConnectionAcceptor {
 /// instead, and count towards `UNKNOWN_MAX` until it returns.
 pub fn members<F: Future<Output = ()> + Send>(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     limiter: ConnectionLimiter,
     on_lifeline: impl FnOnce(MaybeTlsStream, CallerPrincipal) -> F + Clone + Send + Sync + 'static,
     age: ConnectionAgeLimits,
@@ -245,7 +245,7 @@ impl OperatorConnectionSlots {
 /// Accepts the operators' connections over TCP.
 pub fn operators(
     listener: TcpListener,
-    transport: &ClusterTransport,
+    transport: &TransportSecurity,
     age: ConnectionAgeLimits,
 ) -> IncomingConnections<MaybeTlsStream> {
     let acceptor = ConnectionAcceptor::new(

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 pub use self::exchange::{CrlFetchOutcome, PeerCrlOffer};
-use self::exchange::{CrlFetchTracker, OfferedCrls};
-use self::kept::SavedCrlVersion;
+use self::exchange::{CrlFetchTracker, OwnCrlOffer};
+use self::kept::CrlHistoryFingerprint;
 pub use self::kept::kept_lists;
 use super::error::{TlsLoadError, TransportConnectError};
 use super::expiry::CertificateLifetime;
@@ -64,9 +64,9 @@ pub struct TlsCredentials {
     changing: Mutex<()>,
     changed: watch::Sender<()>,
     sessions: OpenTlsSessions,
-    offered: Mutex<OfferedCrls>,
+    offered: Mutex<OwnCrlOffer>,
     fetched: Mutex<CrlFetchTracker>,
-    saved: Mutex<Option<SavedCrlVersion>>,
+    saved: Mutex<Option<CrlHistoryFingerprint>>,
     /// What was wrong with the lists in the data directory at the start.
     damage: Option<String>,
 }
@@ -105,7 +105,7 @@ impl TlsCredentials {
         Ok(Self {
             files,
             expected_holder,
-            offered: Mutex::new(OfferedCrls::new(material.revocations())),
+            offered: Mutex::new(OwnCrlOffer::new(material.revocations())),
             active: RwLock::new(Arc::new(ActiveTlsState::new(version, material)?)),
             changing: Mutex::default(),
             changed: watch::Sender::default(),
@@ -175,7 +175,7 @@ impl TlsCredentials {
 
     /// Offers the lists in force to the other members, and has them saved.
     fn announce_lists(&self) {
-        let next = OfferedCrls::new(self.active().material.revocations());
+        let next = OwnCrlOffer::new(self.active().material.revocations());
         let _former_lists = self.offered.lock().advance(next);
         self.changed.send_replace(());
     }
@@ -407,21 +407,21 @@ async fn linger(mut stream: TcpStream) {
 
 /// Whether connections to a member use mutual TLS or plain TCP.
 #[derive(Clone, Debug)]
-pub enum ClusterTransport {
+pub enum TransportSecurity {
     /// Without TLS (`tls.insecure`).
     Insecure,
     Mutual(Arc<TlsCredentials>),
 }
 
-impl ClusterTransport {
+impl TransportSecurity {
     /// Loads and validates a member's TLS files, together with the revocation lists in its data directory.
     pub fn of_member(config: &Config) -> Result<Self, TlsLoadError> {
-        let Some(files) = TlsFilePaths::of(&config.tls) else { return Ok(ClusterTransport::Insecure) };
+        let Some(files) = TlsFilePaths::of(&config.tls) else { return Ok(TransportSecurity::Insecure) };
         let mut credentials = TlsCredentials::of_member(files, &config.cluster, &config.member)?;
         let mut restore = || credentials.restore_lists(&config.data_dir);
         // A host that cannot start a thread still needs the lists.
         background::run(&mut restore).unwrap_or_else(|_| restore())?;
-        Ok(ClusterTransport::Mutual(Arc::new(credentials)))
+        Ok(TransportSecurity::Mutual(Arc::new(credentials)))
     }
 
     pub async fn accept(
@@ -430,8 +430,8 @@ impl ClusterTransport {
         stream: TcpStream,
     ) -> Result<(MaybeTlsStream, CallerPrincipal), TransportConnectError> {
         match self {
-            ClusterTransport::Insecure => Ok((MaybeTlsStream::Plain(stream), CallerPrincipal::Unproven)),
-            ClusterTransport::Mutual(credentials) => credentials.accept(port, stream).await,
+            TransportSecurity::Insecure => Ok((MaybeTlsStream::Plain(stream), CallerPrincipal::Unproven)),
+            TransportSecurity::Mutual(credentials) => credentials.accept(port, stream).await,
         }
     }
 
@@ -444,8 +444,8 @@ impl ClusterTransport {
     ) -> Result<MaybeTlsStream, TransportConnectError> {
         let connect = async {
             match self {
-                ClusterTransport::Insecure => tcp(address).await.map(MaybeTlsStream::Plain),
-                ClusterTransport::Mutual(credentials) => credentials.connect(whom, address).await,
+                TransportSecurity::Insecure => tcp(address).await.map(MaybeTlsStream::Plain),
+                TransportSecurity::Mutual(credentials) => credentials.connect(whom, address).await,
             }
         };
         tokio::time::timeout(deadline, connect).await.unwrap_or(Err(TransportConnectError::Timeout(deadline)))
@@ -453,8 +453,8 @@ impl ClusterTransport {
 
     pub fn credentials(&self) -> Option<&Arc<TlsCredentials>> {
         match self {
-            ClusterTransport::Insecure => None,
-            ClusterTransport::Mutual(credentials) => Some(credentials),
+            TransportSecurity::Insecure => None,
+            TransportSecurity::Mutual(credentials) => Some(credentials),
         }
     }
 }

@@ -92,7 +92,7 @@ fn seconds(from: WallMs, to: WallMs) -> i64 {
 
 /// A reason to warn an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum ExpiryWarning {
+pub enum TlsExpiryWarning {
     /// The certificate is not valid yet, or the local clock is behind.
     NotYetValid,
     /// The certificate expires soon. `days` identifies the warning threshold that it has crossed.
@@ -105,25 +105,29 @@ pub enum ExpiryWarning {
 }
 
 /// Returns the warnings that apply to a certificate and its revocation lists at time `now`.
-pub fn expiry_warnings(lifetime: CertificateLifetime, now: WallMs, list_overdue: bool) -> Vec<ExpiryWarning> {
+pub fn expiry_warnings(
+    lifetime: CertificateLifetime,
+    now: WallMs,
+    list_overdue: bool,
+) -> Vec<TlsExpiryWarning> {
     let of_certificate = match lifetime.warning(now) {
-        _ if now < lifetime.from => Some(ExpiryWarning::NotYetValid),
-        Some(_) if lifetime.seconds_left(now) < 0 => Some(ExpiryWarning::Expired),
-        Some(days) => Some(ExpiryWarning::ExpiresSoon { days }),
+        _ if now < lifetime.from => Some(TlsExpiryWarning::NotYetValid),
+        Some(_) if lifetime.seconds_left(now) < 0 => Some(TlsExpiryWarning::Expired),
+        Some(days) => Some(TlsExpiryWarning::ExpiresSoon { days }),
         None => None,
     };
-    of_certificate.into_iter().chain(list_overdue.then_some(ExpiryWarning::ListOverdue)).collect()
+    of_certificate.into_iter().chain(list_overdue.then_some(TlsExpiryWarning::ListOverdue)).collect()
 }
 
 /// When each warning was last logged.
 #[derive(Debug, Default)]
-pub struct LoggedExpiryWarnings(BTreeMap<ExpiryWarning, Time>);
+pub struct LoggedTlsWarnings(BTreeMap<TlsExpiryWarning, Time>);
 
-impl LoggedExpiryWarnings {
+impl LoggedTlsWarnings {
     /// The warnings to log now: those that were not logged within the last day.
-    pub fn due(&mut self, worries: Vec<ExpiryWarning>, now: Time) -> Vec<ExpiryWarning> {
+    pub fn due(&mut self, worries: Vec<TlsExpiryWarning>, now: Time) -> Vec<TlsExpiryWarning> {
         self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
-        let new: Vec<ExpiryWarning> =
+        let new: Vec<TlsExpiryWarning> =
             worries.into_iter().filter(|worry| !self.0.contains_key(worry)).collect();
         self.0.extend(new.iter().map(|worry| (*worry, now)));
         new
@@ -136,16 +140,16 @@ impl TlsCredentials {
         CertificateLifetime { from, until }
     }
 
-    /// Logs each [`ExpiryWarning`] when it is due, until the process exits.
+    /// Logs each [`TlsExpiryWarning`] when it is due, until the process exits.
     pub async fn warn_as_it_ages(self: Arc<Self>) {
-        let mut told = LoggedExpiryWarnings::default();
+        let mut told = LoggedTlsWarnings::default();
         loop {
             for worry in told.due(self.expiry_warnings(), clock::now()) {
                 match worry {
-                    ExpiryWarning::Expired => tracing::error!("{}", self.words(worry)),
-                    ExpiryWarning::NotYetValid
-                    | ExpiryWarning::ExpiresSoon { .. }
-                    | ExpiryWarning::ListOverdue => {
+                    TlsExpiryWarning::Expired => tracing::error!("{}", self.words(worry)),
+                    TlsExpiryWarning::NotYetValid
+                    | TlsExpiryWarning::ExpiresSoon { .. }
+                    | TlsExpiryWarning::ListOverdue => {
                         tracing::warn!("{}", self.words(worry));
                     }
                 }
@@ -154,7 +158,7 @@ impl TlsCredentials {
         }
     }
 
-    fn expiry_warnings(&self) -> Vec<ExpiryWarning> {
+    fn expiry_warnings(&self) -> Vec<TlsExpiryWarning> {
         let now = clock::wall();
         expiry_warnings(self.lifetime(), now, self.next_list().is_some_and(|at| now >= at))
     }
@@ -164,16 +168,16 @@ impl TlsCredentials {
         self.expiry_warnings().into_iter().map(|worry| self.words(worry)).chain(self.list_doubts()).collect()
     }
 
-    fn words(&self, worry: ExpiryWarning) -> String {
+    fn words(&self, worry: TlsExpiryWarning) -> String {
         let identity = self.identity();
         match worry {
-            ExpiryWarning::NotYetValid => format!(
+            TlsExpiryWarning::NotYetValid => format!(
                 "the certificate of {identity} is not valid yet, or this clock is behind: others refuse it until it is"
             ),
-            ExpiryWarning::Expired | ExpiryWarning::ExpiresSoon { .. } => {
+            TlsExpiryWarning::Expired | TlsExpiryWarning::ExpiresSoon { .. } => {
                 self.lifetime().renewal(identity.name.as_str(), clock::wall())
             }
-            ExpiryWarning::ListOverdue => STALE.to_owned(),
+            TlsExpiryWarning::ListOverdue => STALE.to_owned(),
         }
     }
 }
@@ -197,16 +201,16 @@ mod tests {
         (CertificateLifetime { from: wall(begin), until: wall(begin + whole) }, wall(begin + whole - left))
     }
 
-    fn worries_with(left: i64, list_overdue: bool) -> Vec<ExpiryWarning> {
+    fn worries_with(left: i64, list_overdue: bool) -> Vec<TlsExpiryWarning> {
         let (lifetime, now) = lifetime_and_now(90 * DAY, left);
         expiry_warnings(lifetime, now, list_overdue)
     }
 
     /// Steps hour by hour from `left` days before the expiry to two days after it. Returns the hours at which each
     /// warning was logged.
-    fn warning_hours(left: i64) -> BTreeMap<ExpiryWarning, Vec<i64>> {
+    fn warning_hours(left: i64) -> BTreeMap<TlsExpiryWarning, Vec<i64>> {
         let (mut told, mut all) =
-            (LoggedExpiryWarnings::default(), BTreeMap::<ExpiryWarning, Vec<i64>>::new());
+            (LoggedTlsWarnings::default(), BTreeMap::<TlsExpiryWarning, Vec<i64>>::new());
         for hour in 0..(left + 2) * 24 {
             for worry in told.due(worries_with(left * DAY - hour * HOUR, false), at(hour)) {
                 all.entry(worry).or_default().push(hour);
@@ -221,10 +225,10 @@ mod tests {
         let begin = |days: i64| (40 - days) * 24 + 1;
         let daily = |from: i64, times: i64| (0..times).map(|day| from + day * 24).collect::<Vec<_>>();
         let expected = [
-            (ExpiryWarning::ExpiresSoon { days: 30 }, daily(begin(30), 23)),
-            (ExpiryWarning::ExpiresSoon { days: 7 }, daily(begin(7), 6)),
-            (ExpiryWarning::ExpiresSoon { days: 1 }, daily(begin(1), 1)),
-            (ExpiryWarning::Expired, daily(begin(0), 2)),
+            (TlsExpiryWarning::ExpiresSoon { days: 30 }, daily(begin(30), 23)),
+            (TlsExpiryWarning::ExpiresSoon { days: 7 }, daily(begin(7), 6)),
+            (TlsExpiryWarning::ExpiresSoon { days: 1 }, daily(begin(1), 1)),
+            (TlsExpiryWarning::Expired, daily(begin(0), 2)),
         ];
         assert_eq!(all, expected.into());
     }
@@ -271,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_jumping_clock_adds_no_warnings() {
-        let mut told = LoggedExpiryWarnings::default();
+        let mut told = LoggedTlsWarnings::default();
         let mut count = 0;
         for hour in 0..48 {
             let left = if hour % 2 == 0 { 7 * DAY + 1 } else { 7 * DAY - 1 };
@@ -282,16 +286,16 @@ mod tests {
 
     #[test]
     fn an_overdue_list_warns_separately() {
-        let mut told = LoggedExpiryWarnings::default();
-        assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [ExpiryWarning::ListOverdue]);
+        let mut told = LoggedTlsWarnings::default();
+        assert_eq!(told.due(worries_with(40 * DAY, true), at(1)), [TlsExpiryWarning::ListOverdue]);
         let both = worries_with(6 * DAY, true);
-        assert_eq!(both, [ExpiryWarning::ExpiresSoon { days: 7 }, ExpiryWarning::ListOverdue]);
+        assert_eq!(both, [TlsExpiryWarning::ExpiresSoon { days: 7 }, TlsExpiryWarning::ListOverdue]);
         assert_eq!(
             told.due(both, at(2)),
-            [ExpiryWarning::ExpiresSoon { days: 7 }],
+            [TlsExpiryWarning::ExpiresSoon { days: 7 }],
             "the list's warning was logged an hour ago"
         );
-        assert_eq!(worries_with(90 * DAY + 5, false), [ExpiryWarning::NotYetValid]);
+        assert_eq!(worries_with(90 * DAY + 5, false), [TlsExpiryWarning::NotYetValid]);
         assert_eq!(worries_with(40 * DAY, false), []);
     }
 }

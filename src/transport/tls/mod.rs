@@ -28,9 +28,9 @@ mod verify;
 mod wire;
 
 pub use chain::CertificateFlaw;
-pub use credentials::{ClusterTransport, CrlFetchOutcome, PeerCrlOffer, TlsCredentials, kept_lists};
+pub use credentials::{CrlFetchOutcome, PeerCrlOffer, TlsCredentials, TransportSecurity, kept_lists};
 pub use error::{CertificateRejection, TlsLoadError, TransportConnectError, find_rejection};
-pub use expiry::{CertificateLifetime, ExpiryWarning, LoggedExpiryWarnings, expiry_warnings};
+pub use expiry::{CertificateLifetime, LoggedTlsWarnings, TlsExpiryWarning, expiry_warnings};
 pub use identity::{
     AccessRole, CallerPrincipal, CertificateIdentity, CertificateIdentityError, ListenerPortKind,
 };

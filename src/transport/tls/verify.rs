@@ -47,7 +47,7 @@ impl fmt::Display for ExpectedPeer {
 
 /// Why a certificate is refused although the CA issued it.
 #[derive(Debug, thiserror::Error)]
-enum IdentityRejection {
+enum CertificateIdentityRejection {
     #[error(transparent)]
     Nobody(#[from] CertificateIdentityError),
     #[error("{0} is not of cluster {1}")]
@@ -58,8 +58,8 @@ enum IdentityRejection {
     Server(CertificateIdentity, ExpectedPeer),
 }
 
-impl From<IdentityRejection> for Error {
-    fn from(why: IdentityRejection) -> Self {
+impl From<CertificateIdentityRejection> for Error {
+    fn from(why: CertificateIdentityRejection) -> Self {
         Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
     }
 }
@@ -152,10 +152,13 @@ impl CertificateChainVerifier {
 }
 
 /// Returns the identity in `leaf`, unless it is of another cluster.
-fn identity_in(cluster: &Name, leaf: &CertificateDer<'_>) -> Result<CertificateIdentity, IdentityRejection> {
+fn identity_in(
+    cluster: &Name,
+    leaf: &CertificateDer<'_>,
+) -> Result<CertificateIdentity, CertificateIdentityRejection> {
     let identity = CertificateIdentity::of_certificate(leaf)?;
     if identity.cluster != *cluster {
-        return Err(IdentityRejection::Cluster(identity, cluster.clone()));
+        return Err(CertificateIdentityRejection::Cluster(identity, cluster.clone()));
     }
     Ok(identity)
 }
@@ -188,7 +191,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
         let verified = self.chain_verifier.is_client(leaf, rest, now)?;
         let identity = identity_in(&self.cluster, leaf)?;
         if !self.port.takes(identity.role) {
-            return Err(IdentityRejection::Role(identity, self.port.into_str()).into());
+            return Err(CertificateIdentityRejection::Role(identity, self.port.into_str()).into());
         }
         Ok(verified)
     }
@@ -245,7 +248,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
             ExpectedPeer::AnyMember => true,
         };
         if identity.role != AccessRole::Member || !meant {
-            return Err(IdentityRejection::Server(identity, self.whom.clone()).into());
+            return Err(CertificateIdentityRejection::Server(identity, self.whom.clone()).into());
         }
         Ok(ServerCertVerified::assertion())
     }

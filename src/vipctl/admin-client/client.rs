@@ -39,8 +39,8 @@ const LONGEST_TRY: Duration = Duration::from_secs(2);
 // timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
-/// A list of validated endpoints. Creating a `ClusterClient` does not open a connection.
-pub struct ClusterClient {
+/// A list of validated endpoints. Creating a `VipctlAdminClient` does not open a connection.
+pub struct VipctlAdminClient {
     targets: Vec<AdminEndpoint>,
     timeout: Duration,
 }
@@ -68,7 +68,7 @@ pub struct AdminSession {
     is_watching: bool,
 }
 
-impl ClusterClient {
+impl VipctlAdminClient {
     /// Validates the endpoints and loads the certificates. All failures are reported as usage errors.
     pub fn new(global: &GlobalArguments) -> Result<Self, CliError> {
         let names: Vec<&str> = global.endpoints.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();

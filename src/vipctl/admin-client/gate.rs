@@ -6,7 +6,7 @@ use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
 use vipd_api::problem::NameList;
 use vipd_api::proto::{Member, Status};
 
-use crate::client::{AdminSession, ClusterClient};
+use crate::client::{AdminSession, VipctlAdminClient};
 
 /// What the gate is asked. By default, whether the contacted member is in service.
 #[derive(Clone, Copy, Default)]
@@ -18,7 +18,7 @@ pub struct InServiceQuery {
 }
 
 /// Checks that the members selected by `question` are in service, and returns them. Fails if any of them is not.
-pub async fn ask(client: &ClusterClient, question: InServiceQuery) -> Result<Vec<Member>, CliError> {
+pub async fn ask(client: &VipctlAdminClient, question: InServiceQuery) -> Result<Vec<Member>, CliError> {
     let InServiceQuery { all, votes } = question;
     let deadline = client.deadline();
     let mut session = client.connect_to_first(deadline).await?;

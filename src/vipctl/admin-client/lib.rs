@@ -10,5 +10,5 @@ pub mod gate;
 mod options;
 mod own_certificate;
 
-pub use client::{AdminSession, ClusterClient};
+pub use client::{AdminSession, VipctlAdminClient};
 pub use options::{DEFAULT_ENDPOINT, GlobalArguments};

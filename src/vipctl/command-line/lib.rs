@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 use clap::error::ErrorKind;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::reader;
@@ -78,7 +78,7 @@ async fn dispatch(
     access: Option<&ClusterConnectionDefaults>,
 ) -> Result<ExitCode, CliError> {
     let output = cli.global.output;
-    let client = || ClusterClient::new(&cli.global);
+    let client = || VipctlAdminClient::new(&cli.global);
     match cli.verb {
         VipctlCommand::Status(arguments) => status::run(&client()?, output, &arguments).await,
         VipctlCommand::Routes(_) => routes::run(&client()?, output).await,

@@ -1,7 +1,7 @@
 //! Splits a command into words as keepalived does, honouring quotes and backslashes. No shell expansion is performed.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CommandSplitError {
+pub enum KeepalivedCommandError {
     #[error("it names no program")]
     Empty,
     #[error("a quote is not closed")]
@@ -12,7 +12,7 @@ pub enum CommandSplitError {
 
 /// Splits `text` into the program and its arguments. A backslash escapes the next character. Escaping an ASCII letter
 /// or digit is an error.
-pub fn split_command(text: &str) -> Result<Vec<String>, CommandSplitError> {
+pub fn split_command(text: &str) -> Result<Vec<String>, KeepalivedCommandError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -26,7 +26,7 @@ pub fn split_command(text: &str) -> Result<Vec<String>, CommandSplitError> {
             }
             (_, '\\') => match characters.next() {
                 Some(letter) if letter.is_ascii_alphanumeric() => {
-                    return Err(CommandSplitError::Escape(letter));
+                    return Err(KeepalivedCommandError::Escape(letter));
                 }
                 next => word.get_or_insert_default().extend(next),
             },
@@ -35,8 +35,8 @@ pub fn split_command(text: &str) -> Result<Vec<String>, CommandSplitError> {
         }
     }
     if quote.is_some() {
-        return Err(CommandSplitError::OpenQuote);
+        return Err(KeepalivedCommandError::OpenQuote);
     }
     words.extend(word);
-    if words.first().is_none_or(String::is_empty) { Err(CommandSplitError::Empty) } else { Ok(words) }
+    if words.first().is_none_or(String::is_empty) { Err(KeepalivedCommandError::Empty) } else { Ok(words) }
 }

@@ -2,7 +2,7 @@
 //! the report with a reason. Until then the line is *open*.
 //!
 //! Input is listed in the report by default, so an overlooked keyword is never lost silently. Code that writes a value
-//! to `vipd.toml` calls [`ConversionTracker::take`]. At the end, [`ConversionTracker::close`] lists every line,
+//! to `vipd.toml` calls [`ImportCoverageTracker::take`]. At the end, [`ImportCoverageTracker::close`] lists every line,
 //! statement and word that was not taken.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ pub(crate) struct UnconvertedInput {
 }
 
 #[derive(Default)]
-pub(crate) struct ConversionTracker {
+pub(crate) struct ImportCoverageTracker {
     /// The lines that have not yet been converted or reported. Each value is the line's label for the report.
     open: BTreeMap<SourceLocation, String>,
     /// Maps the id of each converted statement to the number of words that the conversion used.
@@ -32,7 +32,7 @@ pub(crate) struct ConversionTracker {
     left_out: Vec<UnconvertedInput>,
 }
 
-impl ConversionTracker {
+impl ImportCoverageTracker {
     /// Starts tracking an input line. A line with only braces is skipped, because it is accounted for with its block.
     pub(crate) fn open(&mut self, line: &KeepalivedLine) {
         if line.text.contains(|c: char| !c.is_whitespace() && c != '{' && c != '}') {

@@ -173,18 +173,18 @@ fn takes_command(keyword: &str) -> bool {
 
 /// Splits `text` after its first word. An unterminated quote extends the word to the end of the line.
 fn first_word<'a>(text: &'a str, quotes: &[char]) -> (&'a str, &'a str) {
-    let end = roles(text, quotes).find(|(_, c, role)| *role == QuotingRole::Bare && c.is_whitespace());
+    let end = roles(text, quotes).find(|(_, c, role)| *role == CharacterQuoting::Bare && c.is_whitespace());
     text.split_at(end.map_or(text.len(), |(at, _, _)| at))
 }
 
 /// Removes the quotes from `word`. Backslashes are kept, because keepalived interprets them later, when it splits a
 /// command into arguments.
 fn unquoted(word: &str, quotes: &[char]) -> String {
-    roles(word, quotes).filter(|(_, _, role)| *role != QuotingRole::Quote).map(|(_, c, _)| c).collect()
+    roles(word, quotes).filter(|(_, _, role)| *role != CharacterQuoting::Quote).map(|(_, c, _)| c).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum QuotingRole {
+pub(crate) enum CharacterQuoting {
     Bare,
     /// An opening or closing quote.
     Quote,
@@ -193,19 +193,19 @@ pub(crate) enum QuotingRole {
 }
 
 /// Returns each character with its position and its role.
-pub(crate) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, QuotingRole)> {
+pub(crate) fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, CharacterQuoting)> {
     let mut open = None;
     let mut is_escaped = false;
     text.char_indices().map(move |(at, c)| {
         let role = if is_escaped {
-            QuotingRole::Text
+            CharacterQuoting::Text
         } else if open == Some(c) || (open.is_none() && quotes.contains(&c)) {
             open = open.xor(Some(c));
-            QuotingRole::Quote
+            CharacterQuoting::Quote
         } else if open.is_some() {
-            QuotingRole::Text
+            CharacterQuoting::Text
         } else {
-            QuotingRole::Bare
+            CharacterQuoting::Bare
         };
         is_escaped = c == '\\' && !is_escaped;
         (at, c, role)

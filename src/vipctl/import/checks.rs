@@ -11,12 +11,12 @@ use vipctl_common::keepalived::split_command;
 use vipctl_common::shell::in_shell;
 use vipd_config::{CHECK_USER, MAX_CHECKS};
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::blocks::KeepalivedStatement;
 use crate::context::ImportContext;
 use crate::effects::{ScannedScripts, ScriptSideEffect, addresses_in};
 use crate::instances::entries;
-use crate::probe::{self, CheckEndpoint, RecognizedCheck};
+use crate::probe::{self, RecognizedScriptCheck, ScriptProbeTarget};
 use crate::{command, trackers};
 
 /// The valid ranges for durations and counts in `[health.checks.NAME]`, and the maximum duration in `[health]`.
@@ -71,22 +71,22 @@ pub(crate) struct ImportedExternalCheck {
 }
 
 #[derive(Clone, Copy)]
-enum KeepalivedTrackerKind {
+enum KeepalivedCheckKind {
     Script,
     Process,
     File,
 }
 
 /// For each kind of tracker: the keyword that references it, and the keywords that define it.
-const KINDS: [(KeepalivedTrackerKind, &str, &[&str]); 3] = [
-    (KeepalivedTrackerKind::Script, "track_script", &["vrrp_script"]),
-    (KeepalivedTrackerKind::Process, "track_process", &["vrrp_track_process"]),
-    (KeepalivedTrackerKind::File, "track_file", &["track_file", "vrrp_track_file"]),
+const KINDS: [(KeepalivedCheckKind, &str, &[&str]); 3] = [
+    (KeepalivedCheckKind::Script, "track_script", &["vrrp_script"]),
+    (KeepalivedCheckKind::Process, "track_process", &["vrrp_track_process"]),
+    (KeepalivedCheckKind::File, "track_file", &["track_file", "vrrp_track_file"]),
 ];
 
 /// A script, process or file that the cluster tracks, with its `weight` and `reverse` settings.
 #[derive(Clone, Copy)]
-struct KeepalivedTracker<'a> {
+struct KeepalivedTrackedCheck<'a> {
     block: &'a KeepalivedStatement,
     weight: i64,
     is_reversed: bool,
@@ -98,7 +98,7 @@ type UnconvertedReason = String;
 struct HealthCheckConverter<'a> {
     context: &'a ImportContext<'a>,
     prefix: &'a str,
-    account: &'a mut ConversionTracker,
+    account: &'a mut ImportCoverageTracker,
     health: ImportedHealthChecks,
 }
 
@@ -106,7 +106,7 @@ struct HealthCheckConverter<'a> {
 pub(crate) fn health(
     context: &ImportContext<'_>,
     prefix: &str,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> ImportedHealthChecks {
     let mut converter =
         HealthCheckConverter { context, prefix, account, health: ImportedHealthChecks::default() };
@@ -118,7 +118,7 @@ pub(crate) fn health(
                 let Some(tracked) = converter.tracked(kind, keywords, entry) else { continue };
                 // For a tracked file, include the weight's sign in the cache key, because the generated command depends
                 // on it.
-                let sign = matches!(kind, KeepalivedTrackerKind::File).then_some(tracked.weight.signum());
+                let sign = matches!(kind, KeepalivedCheckKind::File).then_some(tracked.weight.signum());
                 let key = (tracked.block.id, tracked.is_reversed, sign);
                 if let Err(why) = converted.entry(key).or_insert_with(|| converter.convert(kind, tracked)) {
                     converter.account.leave_out(entry, why);
@@ -133,10 +133,10 @@ impl<'a> HealthCheckConverter<'a> {
     /// Reads an entry such as `chk_nginx weight 2 reverse`, and finds the block that it names.
     fn tracked(
         &mut self,
-        kind: KeepalivedTrackerKind,
+        kind: KeepalivedCheckKind,
         keywords: &[&str],
         entry: &KeepalivedStatement,
-    ) -> Option<KeepalivedTracker<'a>> {
+    ) -> Option<KeepalivedTrackedCheck<'a>> {
         let mut blocks = self
             .context
             .file
@@ -149,9 +149,9 @@ impl<'a> HealthCheckConverter<'a> {
         blocks.for_each(|again| self.account.leave_out(again, "an earlier block has the same name"));
         self.account.take(entry, 1);
 
-        let mut tracked = KeepalivedTracker {
+        let mut tracked = KeepalivedTrackedCheck {
             block,
-            weight: i64::from(matches!(kind, KeepalivedTrackerKind::File)),
+            weight: i64::from(matches!(kind, KeepalivedCheckKind::File)),
             is_reversed: false,
         };
         let of_entry = (entry.word(1) == "weight").then(|| entry.word(2).parse().ok()).flatten();
@@ -171,7 +171,7 @@ impl<'a> HealthCheckConverter<'a> {
     /// `statement`.
     fn weigh(
         &mut self,
-        tracked: &mut KeepalivedTracker<'_>,
+        tracked: &mut KeepalivedTrackedCheck<'_>,
         weight: i64,
         statement: &KeepalivedStatement,
         next: usize,
@@ -192,13 +192,13 @@ impl<'a> HealthCheckConverter<'a> {
 
     fn convert(
         &mut self,
-        kind: KeepalivedTrackerKind,
-        tracked: KeepalivedTracker<'_>,
+        kind: KeepalivedCheckKind,
+        tracked: KeepalivedTrackedCheck<'_>,
     ) -> Result<(), UnconvertedReason> {
         let result = match kind {
-            KeepalivedTrackerKind::Script => self.script(tracked),
-            KeepalivedTrackerKind::Process => self.process(tracked),
-            KeepalivedTrackerKind::File => self.file(tracked),
+            KeepalivedCheckKind::Script => self.script(tracked),
+            KeepalivedCheckKind::Process => self.process(tracked),
+            KeepalivedCheckKind::File => self.file(tracked),
         };
         match &result {
             Ok(()) => self.account.take(tracked.block, 2),
@@ -207,16 +207,16 @@ impl<'a> HealthCheckConverter<'a> {
         result
     }
 
-    fn script(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
+    fn script(&mut self, tracked: KeepalivedTrackedCheck<'_>) -> Result<(), UnconvertedReason> {
         let line = self.required(tracked.block, "script")?;
         let text = line.word(1);
         let words =
             split_command(text).map_err(|error| format!("vipctl cannot read its command: {error}"))?;
         let probe = match probe::recognize(&words) {
-            RecognizedCheck::Haproxy if tracked.is_reversed => {
-                RecognizedCheck::Signal(["pgrep", "-x", "haproxy"].map(String::from).into())
+            RecognizedScriptCheck::Haproxy if tracked.is_reversed => {
+                RecognizedScriptCheck::Signal(["pgrep", "-x", "haproxy"].map(String::from).into())
             }
-            RecognizedCheck::Haproxy => return Err(SOCKET.to_owned()),
+            RecognizedScriptCheck::Haproxy => return Err(SOCKET.to_owned()),
             probe => probe,
         };
         self.account.take(line, line.words.len());
@@ -236,7 +236,7 @@ impl<'a> HealthCheckConverter<'a> {
         let command = if tracked.is_reversed { format!("! {command}") } else { format!("exec {command}") };
         let user = tracked.block.all(&["user"]).pop().map_or(self.context.script_user(), |user| user.word(1));
         let effects = match probe {
-            RecognizedCheck::Signal(_) => Vec::new(),
+            RecognizedScriptCheck::Signal(_) => Vec::new(),
             _ => scripts.effects(self.context.vips).into_iter().chain(scripts.privileges()).collect(),
         };
         let obstacle = effects.iter().find_map(ScriptSideEffect::obstacle);
@@ -272,13 +272,13 @@ impl<'a> HealthCheckConverter<'a> {
     /// converted.
     fn built_in(
         &mut self,
-        probe: &RecognizedCheck,
+        probe: &RecognizedScriptCheck,
         timings: ImportedCheckTimings,
     ) -> Result<bool, UnconvertedReason> {
-        let (RecognizedCheck::Http(_, target) | RecognizedCheck::Tcp(target)) = probe else {
+        let (RecognizedScriptCheck::Http(_, target) | RecognizedScriptCheck::Tcp(target)) = probe else {
             return Ok(false);
         };
-        let CheckEndpoint { host, port, limit_ms } = target;
+        let ScriptProbeTarget { host, port, limit_ms } = target;
         let ip = host.parse::<IpAddr>().ok();
         if ip.is_some_and(|ip| self.context.vips.contains(&ip)) {
             let why = "it connects to the VIP, so every member would check the owner: use 127.0.0.1, and import again";
@@ -299,16 +299,16 @@ impl<'a> HealthCheckConverter<'a> {
             None => format!("{host}:{port}"),
         };
         match probe {
-            RecognizedCheck::Http(url, _) if health.http.is_none() => health.http = Some(url.clone()),
-            RecognizedCheck::Tcp(_) if health.tcp.contains(&address) => {}
-            RecognizedCheck::Tcp(_) if health.tcp.len() < MAX_CHECKS => health.tcp.push(address),
+            RecognizedScriptCheck::Http(url, _) if health.http.is_none() => health.http = Some(url.clone()),
+            RecognizedScriptCheck::Tcp(_) if health.tcp.contains(&address) => {}
+            RecognizedScriptCheck::Tcp(_) if health.tcp.len() < MAX_CHECKS => health.tcp.push(address),
             _ => return Ok(false),
         }
         health.timings = Some(timings);
         Ok(true)
     }
 
-    fn process(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
+    fn process(&mut self, tracked: KeepalivedTrackedCheck<'_>) -> Result<(), UnconvertedReason> {
         let block = tracked.block;
         let line = self.required(block, "process")?;
         let conditions = block.all(&["quorum", "quorum_max", "param_match", "full_command"]);
@@ -320,7 +320,7 @@ impl<'a> HealthCheckConverter<'a> {
         self.external(tracked, line, command, TRACKER, None, ", and looks for the process once a second")
     }
 
-    fn file(&mut self, tracked: KeepalivedTracker<'_>) -> Result<(), UnconvertedReason> {
+    fn file(&mut self, tracked: KeepalivedTrackedCheck<'_>) -> Result<(), UnconvertedReason> {
         let line = self.required(tracked.block, "file")?;
         let (command, passes) = trackers::file(line.word(1), tracked.weight, tracked.is_reversed);
         let note = format!(
@@ -333,7 +333,7 @@ impl<'a> HealthCheckConverter<'a> {
     /// "The check runs as the unprivileged user ...".
     fn external(
         &mut self,
-        tracked: KeepalivedTracker<'_>,
+        tracked: KeepalivedTrackedCheck<'_>,
         line: &KeepalivedStatement,
         command: String,
         timings: ImportedCheckTimings,
@@ -419,16 +419,16 @@ fn searches_command_lines(command: &str) -> bool {
 }
 
 /// Returns the command quoted for a shell, and a note for the report if the conversion needs an explanation.
-fn for_shell(probe: &RecognizedCheck, text: &str, words: &[String]) -> (String, &'static str) {
+fn for_shell(probe: &RecognizedScriptCheck, text: &str, words: &[String]) -> (String, &'static str) {
     match probe {
-        RecognizedCheck::Signal(pgrep) => {
+        RecognizedScriptCheck::Signal(pgrep) => {
             (in_shell(pgrep), ". It uses pgrep, because signal 0 needs privileges")
         }
         _ if command::needs_shell(text) => (
             in_shell(&["/bin/bash", "-c", text]),
             ". It passes the command to a shell, as keepalived 1 did and keepalived 2 does not",
         ),
-        RecognizedCheck::AnyStatus => {
+        RecognizedScriptCheck::AnyStatus => {
             (in_shell(words), ". curl without -f passes on any status, and health.http does not")
         }
         _ if command::has_shell_characters(text) => (

@@ -2,7 +2,7 @@
 
 use vipctl_common::render::clean;
 
-use crate::blocks::{QuotingRole, roles};
+use crate::blocks::{CharacterQuoting, roles};
 
 /// Returns true if the command needs a shell. That is the case if it uses an operator such as `|`, `&&` or `>`, or if
 /// its first word is not a program. keepalived 1 passed every command to a shell, but keepalived 2 does not.
@@ -26,7 +26,9 @@ pub(crate) fn has_shell_characters(text: &str) -> bool {
 
 /// Replaces each quoted or escaped character by `_`.
 fn outside_of_quotes(text: &str) -> String {
-    roles(text, &['"', '\'']).map(|(_, c, role)| if role == QuotingRole::Bare { c } else { '_' }).collect()
+    roles(text, &['"', '\''])
+        .map(|(_, c, role)| if role == CharacterQuoting::Bare { c } else { '_' })
+        .collect()
 }
 
 /// Returns true if the report can show a command unchanged, so that it is safe to paste.

@@ -30,7 +30,7 @@ pub(crate) enum ElasticIpReference {
 
 /// What a cluster's notify scripts do with Elastic IPs.
 #[derive(Default)]
-pub(crate) struct ElasticIpUsage {
+pub(crate) struct ScriptElasticIpUsage {
     pub ips: Vec<ElasticIpReference>,
     /// The ids of the notify statements whose scripts associate an Elastic IP.
     lines: Vec<usize>,
@@ -38,7 +38,7 @@ pub(crate) struct ElasticIpUsage {
     moves_private_address: bool,
 }
 
-impl ElasticIpUsage {
+impl ScriptElasticIpUsage {
     pub(crate) fn find(blocks: &[&KeepalivedStatement]) -> Self {
         let mut found = Self::default();
         // If a block has several scripts for the same event, use only the first, as keepalived does.

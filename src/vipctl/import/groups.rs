@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use vipd_config::bundle::METRICS_PORT;
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::blocks::KeepalivedStatement;
 use crate::checks::{self, ImportedHealthChecks};
 use crate::context::ImportContext;
-use crate::elastic::{ElasticIpReference, ElasticIpUsage};
+use crate::elastic::{ElasticIpReference, ScriptElasticIpUsage};
 use crate::instances::{self, VrrpHosts};
 use crate::line::SourceLocation;
 use crate::notify::{self, ImportedRouteTables};
@@ -31,7 +31,7 @@ pub(crate) struct ImportedCluster {
     /// The keepalived block that this group was converted from, such as `vrrp_instance VI_1`.
     pub origin: String,
     pub at: SourceLocation,
-    pub layout: ClusterHostLayout,
+    pub layout: ClusterDirectoryAndPorts,
     pub hosts: VrrpHosts,
     pub vips: Vec<IpAddr>,
     pub elastic_ips: Vec<ElasticIpReference>,
@@ -42,7 +42,7 @@ pub(crate) struct ImportedCluster {
 }
 
 /// The directory and the port of a group.
-pub(crate) struct ClusterHostLayout {
+pub(crate) struct ClusterDirectoryAndPorts {
     /// The configuration directory: `/etc/vipd`, or `/etc/vipd/NAME` if the host has several groups.
     pub folder: String,
     pub port: u16,
@@ -61,7 +61,7 @@ pub(crate) struct VrrpInstanceGroup<'a> {
 /// Returns one [`VrrpInstanceGroup`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.
 pub(crate) fn partition<'a>(
     file: &'a [KeepalivedStatement],
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<VrrpInstanceGroup<'a>> {
     let all = |keyword| file.iter().filter(move |block| block.keyword() == keyword);
     // Mark `global_defs` itself as converted, so that the report lists each setting in it with its own reason.
@@ -95,7 +95,7 @@ pub(crate) fn partition<'a>(
 fn synchronized<'a>(
     group: &KeepalivedStatement,
     alone: &mut Vec<&'a KeepalivedStatement>,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<&'a KeepalivedStatement> {
     let mut instances = Vec::new();
     for list in group.all(&["group"]) {
@@ -119,7 +119,7 @@ fn synchronized<'a>(
 pub(crate) fn convert(
     parts: &[VrrpInstanceGroup<'_>],
     file: &[KeepalivedStatement],
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<ImportedCluster> {
     let mut groups: Vec<ImportedCluster> = Vec::new();
     for (VrrpInstanceGroup { instances, head }, port) in parts.iter().zip((PORT..).step_by(PORTS_EACH)) {
@@ -129,7 +129,7 @@ pub(crate) fn convert(
         let of_others: Vec<_> = groups.iter().flat_map(|group| group.vips.iter().copied()).collect();
         let mut blocks = instances.clone();
         blocks.extend((head.keyword() == "vrrp_sync_group").then_some(head));
-        let elastic = ElasticIpUsage::find(&blocks);
+        let elastic = ScriptElasticIpUsage::find(&blocks);
         let vips = instances::vips(instances, &hosts, &elastic, &of_others, account);
         let context = ImportContext { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
         // Prefix each check with its group's name, because all groups of a host share /etc/vipd/checks.
@@ -144,7 +144,7 @@ pub(crate) fn convert(
             failback: instances::failback(instances, account),
             health: checks::health(&context, &check_prefix, account),
             tables: notify::advise(&context, &elastic, &folder, account),
-            layout: ClusterHostLayout {
+            layout: ClusterDirectoryAndPorts {
                 folder,
                 port,
                 metrics_port: METRICS_PORT + (port - PORT),

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::blocks::KeepalivedStatement;
-use crate::elastic::ElasticIpUsage;
+use crate::elastic::ScriptElasticIpUsage;
 use crate::reasons;
 
 /// The prefix lengths of the smallest subnets that AWS allows. Two addresses with a common prefix of this length must
@@ -44,7 +44,7 @@ impl VrrpHosts {
 /// An address, and the statement that names it.
 type AddressStatement<'a> = (IpAddr, &'a KeepalivedStatement);
 
-pub(crate) fn hosts(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) -> VrrpHosts {
+pub(crate) fn hosts(instances: &[&KeepalivedStatement], account: &mut ImportCoverageTracker) -> VrrpHosts {
     let source = |statement: &KeepalivedStatement| address(statement.word(1)).ok().map(|(ip, _)| ip);
     let invalid = "this is not an address at which other hosts can reach this one";
     let mut named: Vec<(Option<AddressStatement<'_>>, Vec<AddressStatement<'_>>)> = Vec::new();
@@ -75,7 +75,7 @@ pub(crate) fn hosts(instances: &[&KeepalivedStatement], account: &mut Conversion
 
 fn peers<'a>(
     instance: &'a KeepalivedStatement,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<AddressStatement<'a>> {
     let mut peers = Vec::new();
     for entry in entries(instance, &["unicast_peer"], account) {
@@ -92,9 +92,9 @@ fn peers<'a>(
 pub(crate) fn vips(
     instances: &[&KeepalivedStatement],
     hosts: &VrrpHosts,
-    elastic: &ElasticIpUsage,
+    elastic: &ScriptElasticIpUsage,
     of_others: &[IpAddr],
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<IpAddr> {
     let mut vips = Vec::new();
     for instance in instances {
@@ -132,7 +132,7 @@ pub(crate) fn vips(
     vips
 }
 
-fn take_vip(entry: &KeepalivedStatement, ip: IpAddr, prefix: u32, account: &mut ConversionTracker) {
+fn take_vip(entry: &KeepalivedStatement, ip: IpAddr, prefix: u32, account: &mut ImportCoverageTracker) {
     if prefix != bits(ip) {
         let why = "vipd adds the VIP as a single address. If this network is a subnet of the VPC, choose a VIP outside \
                    every CIDR of the VPC";
@@ -154,7 +154,7 @@ fn take_vip(entry: &KeepalivedStatement, ip: IpAddr, prefix: u32, account: &mut 
 
 /// Reports each `interface` that may not be the primary one. keepalived puts the VIP there, so the routes probably point
 /// there too.
-pub(crate) fn second_interfaces(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) {
+pub(crate) fn second_interfaces(instances: &[&KeepalivedStatement], account: &mut ImportCoverageTracker) {
     let named = instances.iter().flat_map(|instance| instance.all(&["interface"]));
     for statement in named.filter(|statement| may_be_second(statement.word(1))) {
         account.leave_out(statement, SECOND_INTERFACE);
@@ -168,7 +168,7 @@ fn may_be_second(interface: &str) -> bool {
 pub(crate) fn priority(
     instances: &[&KeepalivedStatement],
     hosts: &VrrpHosts,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Option<u32> {
     let mut first = None;
     for instance in instances {
@@ -195,7 +195,7 @@ fn priority_in(statement: &KeepalivedStatement) -> Option<u32> {
 }
 
 /// Returns true if any instance takes the VIP back from a host with a lower priority.
-pub(crate) fn failback(instances: &[&KeepalivedStatement], account: &mut ConversionTracker) -> bool {
+pub(crate) fn failback(instances: &[&KeepalivedStatement], account: &mut ImportCoverageTracker) -> bool {
     let mut yielding = Vec::new();
     for instance in instances {
         let mut statements = instance.all(&["preempt", "nopreempt"]);
@@ -235,7 +235,7 @@ fn always_preempts(instance: &KeepalivedStatement) -> bool {
 pub(crate) fn entries<'a>(
     block: &'a KeepalivedStatement,
     keywords: &[&str],
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Vec<&'a KeepalivedStatement> {
     let lists = block.all(keywords);
     lists.iter().for_each(|list| account.take(list, 1));

@@ -39,7 +39,7 @@ use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::new_file::{create, exists};
 
-use crate::account::{ConversionTracker, UnconvertedInput};
+use crate::account::{ImportCoverageTracker, UnconvertedInput};
 use crate::groups::{GROUPS_MAX, ImportedCluster};
 use crate::report::ImportOutput;
 
@@ -99,7 +99,7 @@ fn config_path(dir: &Path, cluster: &ImportedCluster, cluster_count: usize) -> P
 
 fn read(arguments: &ImportArguments) -> Result<(Vec<ImportedCluster>, Vec<UnconvertedInput>), CliError> {
     let config_id = arguments.config_id.clone().unwrap_or_else(host_name);
-    let mut account = ConversionTracker::default();
+    let mut account = ImportCoverageTracker::default();
     let lines = source::read(&arguments.file, &config_id, &mut account)
         .map_err(|error| wrong_file(error.to_string()))?;
     let statements = blocks::parse(&lines).map_err(|error| {

@@ -3,12 +3,12 @@
 
 use vipctl_common::keepalived::split_command;
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::blocks::KeepalivedStatement;
 use crate::command;
 use crate::context::ImportContext;
 use crate::effects::{ScannedScripts, ScriptSideEffect};
-use crate::elastic::ElasticIpUsage;
+use crate::elastic::ScriptElasticIpUsage;
 
 const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify_fault"];
 
@@ -27,9 +27,9 @@ pub(crate) struct ImportedRouteTables {
 /// `folder` is the directory of the cluster's `notify.conf`.
 pub(crate) fn advise(
     context: &ImportContext<'_>,
-    elastic: &ElasticIpUsage,
+    elastic: &ScriptElasticIpUsage,
     folder: &str,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> ImportedRouteTables {
     let mut tables = ImportedRouteTables::default();
     let mut followed: Vec<&str> = Vec::new();
@@ -136,7 +136,7 @@ fn follow(
 
 /// Warns about words that follow the command. Users often intend them as arguments, but keepalived reads them as a user
 /// and a group.
-fn remark_on_user(line: &KeepalivedStatement, account: &mut ConversionTracker) {
+fn remark_on_user(line: &KeepalivedStatement, account: &mut ImportCoverageTracker) {
     let words = line.words_from(2);
     if !words.is_empty() {
         let why = "keepalived reads the words behind a command as its user and group. To run the script as that user, \

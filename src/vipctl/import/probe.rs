@@ -6,47 +6,47 @@ use std::net::IpAddr;
 use vipctl_common::keepalived::split_command;
 
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum RecognizedCheck {
+pub(crate) enum RecognizedScriptCheck {
     /// Tests only that HAProxy's process exists.
     Haproxy,
     /// Sends signal 0 to test whether a process exists. This requires the privileges of the process's owner. The value
     /// is an equivalent `pgrep` command, which needs no privileges.
     Signal(Vec<String>),
     /// Requests a page, and fails on a status of 400 or more.
-    Http(String, CheckEndpoint),
+    Http(String, ScriptProbeTarget),
     /// Requests a page, and passes on any status.
     AnyStatus,
     /// Connects to a port.
-    Tcp(CheckEndpoint),
+    Tcp(ScriptProbeTarget),
     Other,
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct CheckEndpoint {
+pub(crate) struct ScriptProbeTarget {
     pub host: String,
     pub port: u16,
     /// The command's own time limit.
     pub limit_ms: Option<u64>,
 }
 
-pub(crate) fn recognize(words: &[String]) -> RecognizedCheck {
+pub(crate) fn recognize(words: &[String]) -> RecognizedScriptCheck {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let Some((program, arguments)) = without_redirections(&words).split_first() else {
-        return RecognizedCheck::Other;
+        return RecognizedScriptCheck::Other;
     };
     if let Some(path) = program.strip_prefix("</dev/tcp/")
         && arguments.is_empty()
     {
         let target = path.split_once('/').and_then(|(host, port)| target(host, port, None));
-        return target.map_or(RecognizedCheck::Other, RecognizedCheck::Tcp);
+        return target.map_or(RecognizedScriptCheck::Other, RecognizedScriptCheck::Tcp);
     }
     let found = match (system_program(program), arguments) {
         ("sh" | "bash", ["-c", text]) => split_command(text).ok().map(|words| recognize(&words)),
         ("curl", _) => curl(arguments),
-        ("nc" | "ncat" | "netcat", _) => netcat(arguments).map(RecognizedCheck::Tcp),
+        ("nc" | "ncat" | "netcat", _) => netcat(arguments).map(RecognizedScriptCheck::Tcp),
         (program, _) => process(program, arguments),
     };
-    found.unwrap_or(RecognizedCheck::Other)
+    found.unwrap_or(RecognizedScriptCheck::Other)
 }
 
 /// Strips a system directory such as `/usr/bin/` from `path`. Other paths are returned unchanged, because a program
@@ -69,18 +69,19 @@ fn without_redirections<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
     }
 }
 
-fn process(program: &str, arguments: &[&str]) -> Option<RecognizedCheck> {
+fn process(program: &str, arguments: &[&str]) -> Option<RecognizedScriptCheck> {
     let is_quiet = |word: &&str| ["-q", "--quiet"].contains(word);
     let arguments: Vec<&str> = arguments.iter().copied().filter(|word| !is_quiet(word)).collect();
-    let pgrep = |words: &[&str]| RecognizedCheck::Signal(words.iter().map(ToString::to_string).collect());
+    let pgrep =
+        |words: &[&str]| RecognizedScriptCheck::Signal(words.iter().map(ToString::to_string).collect());
     match (program, arguments.as_slice()) {
         ("pidof", ["haproxy" | "/usr/sbin/haproxy"] | ["-s", "haproxy"])
         | ("pgrep", ["haproxy"] | ["-x", "haproxy"])
         | ("killall" | "pkill", ["-0", "haproxy"] | ["-0", "-x", "haproxy"])
         | ("ps", ["-C", "haproxy"])
         | ("systemctl", ["is-active" | "status", "haproxy" | "haproxy.service"])
-        | ("service", ["haproxy", "status"]) => Some(RecognizedCheck::Haproxy),
-        ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(RecognizedCheck::Haproxy),
+        | ("service", ["haproxy", "status"]) => Some(RecognizedScriptCheck::Haproxy),
+        ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(RecognizedScriptCheck::Haproxy),
         ("killall", ["-0", name]) | ("pkill", ["-0", "-x", name]) if is_plain_name(name) => {
             Some(pgrep(&["pgrep", "-x", name]))
         }
@@ -107,7 +108,7 @@ fn is_haproxy_pid(text: &str) -> bool {
     }
 }
 
-fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
+fn curl(arguments: &[&str]) -> Option<RecognizedScriptCheck> {
     let mut url = None;
     let mut fails = false;
     let mut limit_ms = None;
@@ -123,7 +124,7 @@ fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
     }
     let url = url?;
     if !fails {
-        return Some(RecognizedCheck::AnyStatus);
+        return Some(RecognizedScriptCheck::AnyStatus);
     }
     // Reject URLs with characters that curl or a shell would treat specially.
     if !url.chars().all(|c| c.is_ascii_alphanumeric() || ":/._-~?=%,+".contains(c)) {
@@ -131,10 +132,10 @@ fn curl(arguments: &[&str]) -> Option<RecognizedCheck> {
     }
     let authority = url.strip_prefix("http://")?.split(['/', '?']).next()?;
     let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
-    Some(RecognizedCheck::Http(url.to_owned(), target(host, port, limit_ms)?))
+    Some(RecognizedScriptCheck::Http(url.to_owned(), target(host, port, limit_ms)?))
 }
 
-fn netcat(arguments: &[&str]) -> Option<CheckEndpoint> {
+fn netcat(arguments: &[&str]) -> Option<ScriptProbeTarget> {
     let mut operands = Vec::new();
     let mut only_connects = false;
     let mut limit_ms = None;
@@ -175,11 +176,11 @@ fn options<'a>(arguments: &[&'a str], short: &str, long: &[&str]) -> Option<Vec<
     Some(found)
 }
 
-fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<CheckEndpoint> {
+fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<ScriptProbeTarget> {
     let is_host =
         host.parse::<IpAddr>().map_or_else(|_| host.split('.').all(is_dns_label), |ip| !ip.is_unspecified());
     let port = port.parse().ok().filter(|number| *number != 0 && !port.starts_with('+'))?;
-    is_host.then(|| CheckEndpoint { host: host.to_ascii_lowercase(), port, limit_ms })
+    is_host.then(|| ScriptProbeTarget { host: host.to_ascii_lowercase(), port, limit_ms })
 }
 
 fn is_dns_label(label: &str) -> bool {

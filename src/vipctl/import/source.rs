@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::line::{KeepalivedLine, SourceLocation};
 
 /// The maximum number of files to read. Exceeding it indicates a recursive `include`.
@@ -44,7 +44,7 @@ pub(crate) enum KeepalivedReadError {
 pub(crate) fn read(
     path: &Path,
     config_id: &str,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> Result<Vec<KeepalivedLine>, KeepalivedReadError> {
     let parameters = BTreeMap::new();
     let lines = Vec::new();
@@ -63,7 +63,7 @@ pub(crate) fn read(
 
 struct KeepalivedReader<'a> {
     config_id: &'a str,
-    account: &'a mut ConversionTracker,
+    account: &'a mut ImportCoverageTracker,
     files: usize,
     /// The number of multi-line parameter expansions so far.
     expansions: usize,

@@ -2,7 +2,7 @@
 
 use vipctl_common::shell::in_shell;
 
-use crate::account::ConversionTracker;
+use crate::account::ImportCoverageTracker;
 use crate::blocks::KeepalivedStatement;
 
 /// Returns the command for a `vrrp_track_process`. `line` is its `process` statement.
@@ -10,7 +10,7 @@ pub(crate) fn process(
     block: &KeepalivedStatement,
     line: &KeepalivedStatement,
     is_reversed: bool,
-    account: &mut ConversionTracker,
+    account: &mut ImportCoverageTracker,
 ) -> String {
     let count = format!("\"$({})\"", pgrep(block, line, account));
     let least = bound(block, "quorum", account).unwrap_or(1);
@@ -23,7 +23,7 @@ pub(crate) fn process(
     if is_reversed { format!("! {{ {command}; }}") } else { command }
 }
 
-fn bound(block: &KeepalivedStatement, keyword: &str, account: &mut ConversionTracker) -> Option<u32> {
+fn bound(block: &KeepalivedStatement, keyword: &str, account: &mut ImportCoverageTracker) -> Option<u32> {
     let number = |statement: &KeepalivedStatement| statement.word(1).parse::<u32>().ok();
     let (number, statement) = account.setting(block, keyword, "this is not a number", number)?;
     account.take(statement, 2);
@@ -31,7 +31,11 @@ fn bound(block: &KeepalivedStatement, keyword: &str, account: &mut ConversionTra
 }
 
 /// Builds a `pgrep` command that counts processes by the same matching rules as keepalived.
-fn pgrep(block: &KeepalivedStatement, line: &KeepalivedStatement, account: &mut ConversionTracker) -> String {
+fn pgrep(
+    block: &KeepalivedStatement,
+    line: &KeepalivedStatement,
+    account: &mut ImportCoverageTracker,
+) -> String {
     let full_command = block.all(&["full_command"]);
     full_command.iter().for_each(|statement| account.take(statement, 1));
     let mode = account.setting(block, "param_match", "the modes are initial and partial", pattern_end);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
-use vipctl_admin_client::{ClusterClient, gate};
+use vipctl_admin_client::{VipctlAdminClient, gate};
 use vipctl_common::console::OutputFormat;
 use vipctl_common::duration;
 use vipctl_common::error::CliError;
@@ -42,7 +42,7 @@ struct AwaitTerminationOutput {
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: &AwaitTerminationArguments,
 ) -> Result<ExitCode, CliError> {
@@ -62,7 +62,7 @@ pub async fn run(
 }
 
 /// Waits until `member` has no routes and no clients. Returns false at once if every other host is leaving too.
-async fn until_idle(client: &ClusterClient, member: &str) -> Result<bool, CliError> {
+async fn until_idle(client: &VipctlAdminClient, member: &str) -> Result<bool, CliError> {
     loop {
         let status = view::look(client, &mut None).await?.status;
         if !status.members.iter().any(|other| other.name != member && stays(other)) {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_admin_client::{ClusterClient, DEFAULT_ENDPOINT, GlobalArguments};
+use vipctl_admin_client::{DEFAULT_ENDPOINT, GlobalArguments, VipctlAdminClient};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, tone};
@@ -62,7 +62,7 @@ struct DoctorOutput<'a> {
 }
 
 pub async fn run(global: &GlobalArguments, arguments: &DoctorArguments) -> Result<ExitCode, CliError> {
-    let client = ClusterClient::new(global)?;
+    let client = VipctlAdminClient::new(global)?;
     let deadline = client.deadline();
     // Only root can safely assume that an unreachable vipd is stopped. Other users may simply lack permission to
     // open its socket.

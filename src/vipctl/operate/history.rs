@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::CliError;
 use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, dash, tone};
@@ -41,7 +41,7 @@ pub struct HistoryArguments {
 }
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: &HistoryArguments,
 ) -> Result<ExitCode, CliError> {

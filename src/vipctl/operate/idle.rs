@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render;
 use vipd_api::proto::{Member, RelayState, Status};
@@ -12,7 +12,7 @@ use vipd_api::routes::is_zonal;
 use vipd_api::words::HealthState;
 
 use crate::progress::ProgressPrinter;
-use crate::view::{self, FetchedStatus};
+use crate::view::{self, PartialClusterStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ const NEAR_THE_LIMIT_S: u64 = 2;
 
 /// Waits until `member` has no open connections and its host receives no client packets. Returns a note about
 /// connections that were reset, or an empty string if all of them closed normally.
-pub(crate) async fn wait(client: &ClusterClient, member: &str) -> Result<String, CliError> {
+pub(crate) async fn wait(client: &VipctlAdminClient, member: &str) -> Result<String, CliError> {
     let mut progress = ProgressPrinter::new();
     let ended = watch(client, member, &mut progress).await;
     progress.end();
@@ -33,9 +33,9 @@ pub(crate) async fn wait(client: &ClusterClient, member: &str) -> Result<String,
 }
 
 async fn watch(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     member: &str,
-    progress: &mut ProgressPrinter<RemainingTraffic>,
+    progress: &mut ProgressPrinter<RemainingTrafficKind>,
 ) -> Result<String, CliError> {
     let mut session = None;
     let mut has_counted = false;
@@ -45,7 +45,7 @@ async fn watch(
     loop {
         match view::look(client, &mut session).await {
             // Ignore a member's local view, because its connection count may be stale.
-            Ok(FetchedStatus { cluster_error, status })
+            Ok(PartialClusterStatus { cluster_error, status })
                 if cluster_error.is_some() || !status.has_quorum() =>
             {
                 if answered.elapsed() > SILENCE_LIMIT {
@@ -69,17 +69,17 @@ async fn watch(
                 }
                 let state = found.relay.clone().unwrap_or_default();
                 if state.connections > 0 {
-                    progress.tell(RemainingTraffic::Connections, &still_serves(member, &state));
+                    progress.tell(RemainingTrafficKind::Connections, &still_serves(member, &state));
                     last = state;
                     known = answered;
                 } else if state.has_traffic {
                     let onward = forwarding(found).map(|to| format!(", and are forwarded to {to}"));
                     let line =
                         format!("clients' packets still enter at {member}{}", onward.unwrap_or_default());
-                    progress.tell(RemainingTraffic::Packets, &line);
+                    progress.tell(RemainingTrafficKind::Packets, &line);
                 } else if found.reachable && found.gets_elastic_ip_clients {
                     let line = format!("the clients of an Elastic IP may still arrive at {member}");
-                    progress.tell(RemainingTraffic::Packets, &line);
+                    progress.tell(RemainingTrafficKind::Packets, &line);
                 } else if known == answered || known.elapsed() > SILENCE_LIMIT {
                     return Ok(lost(&last, found));
                 }
@@ -147,7 +147,7 @@ fn find<'a>(status: &'a Status, member: &str) -> Result<&'a Member, CliError> {
 
 /// What keeps the member from being idle.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RemainingTraffic {
+enum RemainingTrafficKind {
     Connections,
     Packets,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_admin_client::gate::{self, InServiceQuery};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::duration;
@@ -61,7 +61,7 @@ const NEWS_DELAY: Duration = Duration::from_millis(1_500);
 const TRIAL_MAX: Duration = Duration::from_secs(10);
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: &InServiceArguments,
 ) -> Result<ExitCode, CliError> {
@@ -117,7 +117,7 @@ async fn retry<T>(until: Instant, attempt: impl AsyncFn() -> Result<T, CliError>
 }
 
 /// Fails unless HAProxy runs its files. Returns how long its health checks and agent checks can take to show a failure.
-async fn check_files(client: &ClusterClient) -> Result<Duration, CliError> {
+async fn check_files(client: &VipctlAdminClient) -> Result<Duration, CliError> {
     let deadline = client.deadline();
     let files = client.connect_to_first(deadline).await?.haproxy_files(deadline).await?;
     if files.problem.is_empty() {

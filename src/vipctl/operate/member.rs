@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::duration;
 use vipctl_common::error::CliError;
@@ -145,7 +145,7 @@ impl NewMemberArguments {
 }
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: MemberArguments,
 ) -> Result<ExitCode, CliError> {
@@ -203,7 +203,7 @@ fn request_for(change: Change, member: String) -> MembersRequest {
 
 /// Makes one change, and warns if it has reset connections.
 async fn change(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     request: MembersRequest,
     wait: Duration,
 ) -> Result<Members, CliError> {
@@ -225,7 +225,7 @@ async fn change(
 }
 
 /// Returns true if the cluster has a member `name`.
-pub(crate) async fn is_present(client: &ClusterClient, name: &str) -> Result<bool, CliError> {
+pub(crate) async fn is_present(client: &VipctlAdminClient, name: &str) -> Result<bool, CliError> {
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
     // Without a quorum the list may be old. The change itself then reports the missing quorum.
@@ -235,7 +235,7 @@ pub(crate) async fn is_present(client: &ClusterClient, name: &str) -> Result<boo
 
 /// Ends a command with `--if-present` for a member that is absent. JSON output is the list of the members.
 pub(crate) async fn nothing_to_do(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     name: &str,
 ) -> Result<ExitCode, CliError> {
@@ -261,7 +261,7 @@ fn resets(status: &Status, member: &str) -> Option<String> {
     })
 }
 
-async fn list(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+async fn list(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let request = MembersRequest { change: Change::List.into(), ..MembersRequest::default() };

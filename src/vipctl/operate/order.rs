@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_admin_client::{AdminSession, VipctlAdminClient};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::CliError;
 use vipctl_common::render::{TextStyle, tone};
@@ -28,7 +28,7 @@ pub struct UndrainArguments {
 }
 
 pub async fn undrain(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: &UndrainArguments,
 ) -> Result<ExitCode, CliError> {
@@ -44,7 +44,7 @@ pub async fn undrain(
 #[command(after_help = "Example:\n  vipctl pause")]
 pub struct PauseArguments {}
 
-pub async fn pause(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub async fn pause(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "the cluster is paused: the VIP stays, unless its owner dies or stops, until vipctl resume";
     give(client, output, request(Order::Pause, ""), words).await
 }
@@ -56,7 +56,7 @@ pub async fn pause(client: &ClusterClient, output: OutputFormat) -> Result<ExitC
 #[command(after_help = "Example:\n  vipctl resume")]
 pub struct ResumeArguments {}
 
-pub async fn resume(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub async fn resume(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "the cluster is not paused: the VIP moves when it has to";
     give(client, output, request(Order::Resume, ""), words).await
 }
@@ -69,7 +69,7 @@ pub async fn resume(client: &ClusterClient, output: OutputFormat) -> Result<Exit
 #[command(after_help = "Example:\n  vipctl rebalance")]
 pub struct RebalanceArguments {}
 
-pub async fn rebalance(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub async fn rebalance(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let words = "if an Elastic IP is out of place, it moves now: vipctl routes shows where each one is";
     give(client, output, request(Order::Rebalance, ""), words).await
 }
@@ -81,7 +81,7 @@ pub(crate) fn request(order: Order, member: &str) -> OrderRequest {
 
 /// Sends an order to the cluster and prints the result.
 async fn give(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     request: OrderRequest,
     words: &str,
@@ -92,7 +92,7 @@ async fn give(
 
 /// Sends an order, such as drain or pause, to the cluster. `wait` is added to `--timeout`.
 pub(crate) async fn ask(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     request: OrderRequest,
     wait: Option<Duration>,
 ) -> Result<StandingOrders, CliError> {
@@ -101,7 +101,7 @@ pub(crate) async fn ask(
 
 /// Like [`ask`], on an open `session`.
 pub(crate) async fn send(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     mut session: AdminSession,
     request: OrderRequest,
     wait: Option<Duration>,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console;
 use vipd_api::proto::Status;
 
@@ -62,7 +62,7 @@ pub(crate) fn wait_for_routes(status: Option<&Status>) -> Duration {
 }
 
 /// Awaits `request`, and shows meanwhile how many routes have yet to move.
-pub(crate) async fn while_routes_move<T>(client: &ClusterClient, request: impl Future<Output = T>) -> T {
+pub(crate) async fn while_routes_move<T>(client: &VipctlAdminClient, request: impl Future<Output = T>) -> T {
     let mut progress = ProgressPrinter::new();
     let answer = tokio::select! {
         answer = request => answer,
@@ -72,7 +72,10 @@ pub(crate) async fn while_routes_move<T>(client: &ClusterClient, request: impl F
     answer
 }
 
-async fn show_routes(client: &ClusterClient, progress: &mut ProgressPrinter<()>) -> std::convert::Infallible {
+async fn show_routes(
+    client: &VipctlAdminClient,
+    progress: &mut ProgressPrinter<()>,
+) -> std::convert::Infallible {
     let mut session = None;
     loop {
         sleep(LOOK_INTERVAL).await;

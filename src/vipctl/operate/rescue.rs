@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render;
@@ -49,7 +49,7 @@ impl<'a> RescueOutput<'a> {
     }
 }
 
-pub async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub async fn run(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let deadline = client.deadline();
     // `connect` prefers a member that has a quorum, because the cluster's plan counts for more than one member's.
     let mut session = client.connect(deadline).await?;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::CliError;
 
@@ -21,7 +21,7 @@ Examples:
   vipctl routes -o json | jq -e 'all(.[].routes[]; .in_sync)'")]
 pub struct RoutesArguments {}
 
-pub async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub async fn run(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let view = view::look(client, &mut None).await?;
     let status = &view.status;
     output.print(&status.vips, || page::route_table(status) + &page::route_errors(status, &[]))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::duration;
 use vipctl_common::error::{CliError, CliErrorKind};
@@ -42,7 +42,7 @@ pub struct TransferLeaderArguments {
 }
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: TransferLeaderArguments,
 ) -> Result<ExitCode, CliError> {

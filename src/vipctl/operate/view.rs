@@ -2,14 +2,14 @@
 
 use std::process::ExitCode;
 
-use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_admin_client::{AdminSession, VipctlAdminClient};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::problem;
 use vipd_api::proto::{Problem, Status};
 
 /// The result of a status query, which may be incomplete.
-pub(crate) struct FetchedStatus {
+pub(crate) struct PartialClusterStatus {
     pub status: Status,
     /// The error that prevented fetching the cluster's status. If it is set, `status` is only one member's view.
     pub cluster_error: Option<CliError>,
@@ -18,21 +18,21 @@ pub(crate) struct FetchedStatus {
 /// Fetches the cluster's status. If the leader does not respond, falls back to the local view of the connected member. An
 /// existing `session` is tried first, and dropped if it fails.
 pub(crate) async fn look(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     session: &mut Option<AdminSession>,
-) -> Result<FetchedStatus, CliError> {
+) -> Result<PartialClusterStatus, CliError> {
     if let Some(mut kept) = session.take()
         && let Ok(status) = kept.status(client.short_deadline()).await
     {
         *session = Some(kept);
-        return Ok(FetchedStatus { status, cluster_error: None });
+        return Ok(PartialClusterStatus { status, cluster_error: None });
     }
     let deadline = client.deadline();
     let mut reached = client.connect(deadline).await?;
     match reached.status(deadline).await {
         Ok(status) => {
             *session = Some(reached);
-            Ok(FetchedStatus { status, cluster_error: None })
+            Ok(PartialClusterStatus { status, cluster_error: None })
         }
         Err(error) => {
             let Some(mut status) = reached.local.take() else {
@@ -41,12 +41,12 @@ pub(crate) async fn look(
             let summary = format!("only {}'s own view", status.seen_by);
             status
                 .add_problem(Problem::new(problem::ProblemKind::OwnViewOnly, summary).because(&error.cause));
-            Ok(FetchedStatus { status, cluster_error: Some(error) })
+            Ok(PartialClusterStatus { status, cluster_error: Some(error) })
         }
     }
 }
 
-impl FetchedStatus {
+impl PartialClusterStatus {
     /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
     /// that message, so that a calling program receives exactly one value.
     pub(crate) fn finish(&self, output: OutputFormat) -> ExitCode {

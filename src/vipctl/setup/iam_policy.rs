@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
-use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_admin_client::{GlobalArguments, VipctlAdminClient};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{console, json, render};
-use vipd_api::config_drift::{SettingDifference, SharedSetting, differences};
+use vipd_api::config_drift::{MustMatchSetting, SettingDifference, differences};
 use vipd_api::proto::{IamPolicies, Status};
 use vipd_config::iam::{ArnComponents, IamPolicySet};
 use vipd_config::{Config, region_of_zone};
@@ -78,7 +78,7 @@ pub async fn run(global: &GlobalArguments, arguments: IamPolicyArguments) -> Res
     let policies = match &arguments.config {
         Some(_) => of_file(&arguments)?,
         None => {
-            let client = ClusterClient::new(global)?;
+            let client = VipctlAdminClient::new(global)?;
             let deadline = client.deadline();
             let mut session = client.connect(deadline).await?;
             let policies = session.iam_policies(deadline).await?;
@@ -129,7 +129,7 @@ fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
 }
 
 fn affects_policy(difference: &SettingDifference) -> bool {
-    matches!(difference.what, SharedSetting::Tables | SharedSetting::ElasticIps)
+    matches!(difference.what, MustMatchSetting::Tables | MustMatchSetting::ElasticIps)
 }
 
 /// Finds and loads the `vipd.toml` for `cluster`. Searches `dir` and its immediate subdirectories.

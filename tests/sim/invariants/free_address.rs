@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use vipd_model::ObservedRoute;
-use vipd_model::route::SwapAction;
+use vipd_model::route::RouteSwapAction;
 
 use super::{Invariant, Observation};
 use crate::simulator::elastic_ips::destination;
@@ -22,7 +22,7 @@ impl Invariant for FreeAddress {
         let Observation::Associates { swap, displaces, .. } = seen else { return None };
         let seat = seat_behind(&ObservedRoute::Active(Some(swap.eni.clone())));
         let kept = seat.and_then(|seat| destination(&swap.route, seat).private_ip);
-        if kept.map(SwapAction::Associate) != Some(swap.action) {
+        if kept.map(RouteSwapAction::Associate) != Some(swap.action) {
             return Some(format!("{swap:?}, and the secondary address is {kept:?}"));
         }
         displaces.then(|| format!("{swap:?} displaces a foreign Elastic IP"))

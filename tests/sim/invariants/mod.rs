@@ -56,7 +56,7 @@ pub mod served;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_engine::decide::{FencingReason, Permit, RaftView};
+use vipd_engine::decide::{GateRefusalReason, Permit, RaftView};
 use vipd_engine::ledger::Ledger;
 use vipd_model::route::RouteSwap;
 use vipd_model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
@@ -237,7 +237,7 @@ pub struct Call<'a> {
     /// The ledger that the caller has applied.
     pub ledger: &'a Ledger,
     /// The result of the gate's check at this moment.
-    pub gate: Result<(), FencingReason>,
+    pub gate: Result<(), GateRefusalReason>,
 }
 
 impl Call<'_> {

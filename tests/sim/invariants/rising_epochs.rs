@@ -27,7 +27,7 @@ impl Invariant for RisingEpochs {
 mod tests {
     use vipd_engine::decide::{Permit, RaftView};
     use vipd_engine::ledger::Ledger;
-    use vipd_model::route::{RouteSwap, SwapAction};
+    use vipd_model::route::{RouteSwap, RouteSwapAction};
     use vipd_model::{Incarnation, RouteKey, Term, Time};
 
     use super::super::Call;
@@ -42,7 +42,7 @@ mod tests {
             table: TABLES[0].parse().expect("an id"),
             vip: VIPS[0].parse().expect("a VIP"),
         };
-        let swap = RouteSwap { route, eni: eni(0).parse().expect("an id"), action: SwapAction::Replace };
+        let swap = RouteSwap { route, eni: eni(0).parse().expect("an id"), action: RouteSwapAction::Replace };
         let mut calls = |seat, epoch| {
             let call = Call {
                 seat,

@@ -18,7 +18,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{ClusterId, Incarnation};
-use vipd_raft::store::{DiskProbeResult, DurableState, StoreError};
+use vipd_raft::store::{DiskProbeResult, DurableMemberState, StoreError};
 use vipd_raft::types::{LogId, RaftLogEntry, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::{SimulatedHost, true_now};
@@ -412,7 +412,7 @@ impl SimStore {
     }
 }
 
-impl DurableState for SimStore {
+impl DurableMemberState for SimStore {
     fn incarnation(&self) -> Incarnation {
         Incarnation(self.disk.lock().written.incarnation)
     }

@@ -19,8 +19,8 @@ use vipd_cloud_traits::Cloud;
 use vipd_cloud_traits::fence::AttemptFence;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::{
-    CloudError, Ec2RequestStamp, FencingReason, ObservedRoutes, RouteDestination, RouteSwap, SubnetZones,
-    SwapAction, SwapOutcome,
+    CloudError, Ec2RequestStamp, GateRefusalReason, ObservedRoutes, RouteDestination, RouteSwap,
+    RouteSwapAction, SubnetZones, SwapOutcome,
 };
 use vipd_model::{
     EniId, Epoch, ObservedRoute, ObservedRouteMap, RouteKey, RouteResource, RouteTableId, millis,
@@ -578,7 +578,7 @@ impl Ec2 {
 
     /// Reports an association to the referee at the moment when it is sent.
     fn association_leaves(&self, seat: usize, swap: &RouteSwap, epoch: Epoch) {
-        let private_ip = if let SwapAction::Associate(ip) = swap.action { Some(ip) } else { None };
+        let private_ip = if let RouteSwapAction::Associate(ip) = swap.action { Some(ip) } else { None };
         let displaces = self.has_foreign_ip_on(&RouteDestination { eni: swap.eni.clone(), private_ip });
         let is_right =
             self.lock().routes.get(&swap.route) == Some(&ObservedRoute::Active(Some(swap.eni.clone())));
@@ -663,7 +663,7 @@ impl SimCloud {
         runtime::sleep(self.ec2.connect_time()).await;
         self.reached().await;
         if let Err(error) = fence.pass() {
-            return match error.downcast::<FencingReason>() {
+            return match error.downcast::<GateRefusalReason>() {
                 Ok(why) => {
                     self.ec2.lock().faults.fenced += 1;
                     SwapOutcome::Fenced(*why)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vipd_model::{BackendCounters, FrontendCounters, ProxyStates};
+use vipd_model::{BackendCounters, DownProxiesSummary, FrontendCounters};
 
 /// The only frontend.
 pub const FRONTEND: &str = "web";
@@ -91,7 +91,7 @@ impl Backends {
     }
 
     /// `required` is `health.required_backends`.
-    pub fn reading(&self, required: &BTreeSet<String>) -> Option<ProxyStates> {
+    pub fn reading(&self, required: &BTreeSet<String>) -> Option<DownProxiesSummary> {
         let names = || self.states.keys().copied();
         let down: Vec<&str> = names().filter(|name| self.get(name) == Some(Backend::Down)).collect();
         let with_servers = self.states.values().filter(|backend| backend.has_servers());
@@ -101,7 +101,7 @@ impl Backends {
         };
         let counted = names().filter(|name| required.contains(*name) || down.contains(name));
         let has_servers = |name: &String| Some((name.clone(), self.get(name)?.has_servers()));
-        (!self.states.is_empty()).then(|| ProxyStates {
+        (!self.states.is_empty()).then(|| DownProxiesSummary {
             count: down.len() as u32,
             is_total: has_server == Some(false),
             are_all_servers_down: has_server == Some(false),

@@ -27,7 +27,7 @@ use vipd_node::rpc::status::LocalHostInfo;
 use vipd_node::systemd::EventLoopCounter;
 use vipd_raft::StartingConsensus;
 use vipd_raft::direct::SimulatedPeerPort;
-use vipd_raft::store::DurableState as _;
+use vipd_raft::store::DurableMemberState as _;
 use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::simulated::{SimulatedHost, SimulatedHostClock, true_now};

@@ -3,7 +3,7 @@
 
 use crate::decide::Engine;
 use crate::decide::timing::{EC2_FAILURE_SPAN, EC2_THROTTLING_SPAN, INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
-use vipd_model::route::{CloudError, ErrorExplanation, ObservedRoutes};
+use vipd_model::route::{CloudError, CloudErrorExplanation, ObservedRoutes};
 use vipd_model::{EniId, ObservedRoute, Time};
 
 /// The number of consecutive failed reads after which EC2 counts as unreachable. Detection need not be fast while the
@@ -28,7 +28,7 @@ struct Ec2ConnectivityLoss {
     /// When EC2 first answered another member after `since`.
     peer_reached_at: Option<Time>,
     failed_reads: u32,
-    why: ErrorExplanation,
+    why: CloudErrorExplanation,
 }
 
 /// The errors that EC2 itself has returned since the last successful read.
@@ -38,7 +38,7 @@ struct Ec2ErrorStreak {
     since: Time,
     latest: Time,
     is_throttled: bool,
-    why: ErrorExplanation,
+    why: CloudErrorExplanation,
 }
 
 impl Ec2Access {
@@ -63,7 +63,7 @@ impl Ec2Access {
             latest: asked,
             peer_reached_at: None,
             failed_reads: 0,
-            why: ErrorExplanation::default(),
+            why: CloudErrorExplanation::default(),
         };
         let lost = self.connectivity_loss.get_or_insert(first);
         (lost.latest, lost.failed_reads, lost.why) =
@@ -123,13 +123,13 @@ impl Ec2Access {
 
 impl Engine {
     /// Why this member cannot reach EC2; `None` if it can, as far as is known.
-    pub(crate) fn why_cut_off_from_ec2(&self) -> Option<&ErrorExplanation> {
+    pub(crate) fn why_cut_off_from_ec2(&self) -> Option<&CloudErrorExplanation> {
         self.ec2_access.cut_off().map(|lost| &lost.why)
     }
 
     /// The latest error, if EC2 answers this member only with errors. No decision reads this, because another member would
     /// get the same errors.
-    pub(crate) fn ec2_failure(&self) -> Option<&ErrorExplanation> {
+    pub(crate) fn ec2_failure(&self) -> Option<&CloudErrorExplanation> {
         let errors = self.ec2_access.error_streak.as_ref()?;
         let span = if errors.is_throttled { EC2_THROTTLING_SPAN } else { EC2_FAILURE_SPAN };
         (errors.latest.since(errors.since) >= span).then_some(&errors.why)

@@ -10,25 +10,25 @@ use crate::ledger::Assignment;
 use vipd_model::{Name, RouteResource, Time};
 
 #[derive(Debug)]
-pub(crate) struct InheritedMoves {
+pub(crate) struct InheritedRouteMoves {
     claimed_at: Time,
-    moves: BTreeMap<RouteResource, InheritedMove>,
+    moves: BTreeMap<RouteResource, InheritedRouteMove>,
 }
 
 #[derive(Debug)]
-struct InheritedMove {
+struct InheritedRouteMove {
     /// The members that have served the resource since it was last confirmed.
     from: BTreeSet<Name>,
     to: Name,
     is_reopened: bool,
 }
 
-impl InheritedMoves {
+impl InheritedRouteMoves {
     pub(crate) fn at_claim(now: Time, assignment: &Assignment) -> Self {
         let mut moves = BTreeMap::new();
         for (resource, from) in &assignment.unconfirmed {
             if let Some(to) = assignment.assignees.get(resource) {
-                let moved = InheritedMove { from: from.clone(), to: to.clone(), is_reopened: false };
+                let moved = InheritedRouteMove { from: from.clone(), to: to.clone(), is_reopened: false };
                 moves.insert(resource.clone(), moved);
             }
         }
@@ -54,7 +54,7 @@ impl InheritedMoves {
         if now.since(self.claimed_at) >= READ_LAG {
             return doubtful;
         }
-        for (resource, InheritedMove { from, to, is_reopened }) in &mut self.moves {
+        for (resource, InheritedRouteMove { from, to, is_reopened }) in &mut self.moves {
             let Some(assignee) =
                 assignment.assignees.get(resource).filter(|assignee| from.contains(*assignee))
             else {

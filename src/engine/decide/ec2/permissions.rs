@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 use crate::decide::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
 use crate::decide::{Effect, Engine, LogNotice, OwnershipStage, StepTime};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, ErrorExplanation, RouteSwap};
+use vipd_model::route::{CloudError, CloudErrorExplanation, RouteSwap};
 use vipd_model::{RouteKey, RouteResource, Time};
 
 /// The latest result from EC2 on whether this member may change one table.
@@ -28,7 +28,7 @@ pub struct RoutePermission {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PermissionDenial {
-    pub why: ErrorExplanation,
+    pub why: CloudErrorExplanation,
     /// When EC2 first said so.
     pub since: Time,
 }
@@ -89,7 +89,12 @@ impl RoutePermissions {
     }
 
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
-    pub(crate) fn record_denied(&mut self, now: Time, table: &RouteResource, why: ErrorExplanation) -> bool {
+    pub(crate) fn record_denied(
+        &mut self,
+        now: Time,
+        table: &RouteResource,
+        why: CloudErrorExplanation,
+    ) -> bool {
         let before = self.denied_during(table).map(|period| *period.start());
         let denial = Some(PermissionDenial { why, since: before.unwrap_or(now) });
         self.known.insert(table.clone(), RoutePermission { at: now, denial });

@@ -12,7 +12,7 @@ use crate::decide::{Effect, Engine, OwnershipStage, StepTime};
 use crate::ledger::Ledger;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{
-    CloudError, ErrorExplanation, ObservedRoutes, ROUTES_MAX, RouteDestination, RouteSwap,
+    CloudError, CloudErrorExplanation, ObservedRoutes, ROUTES_MAX, RouteDestination, RouteSwap,
 };
 use vipd_model::{EniId, Name, ObservedRoute, RouteKey, RouteResource, RouteTableId, Time};
 
@@ -40,9 +40,9 @@ pub(crate) struct RouteTracker {
     read_started_at: Option<Time>,
     /// When the next read is due.
     next_read_at: Time,
-    read_error: Option<ErrorExplanation>,
+    read_error: Option<CloudErrorExplanation>,
     /// The error from each route's last failed swap. It is cleared once the route is correct again.
-    errors: BTreeMap<RouteKey, ErrorExplanation>,
+    errors: BTreeMap<RouteKey, CloudErrorExplanation>,
     contended: BTreeMap<RouteKey, usize>,
     repairs: u64,
 }
@@ -138,7 +138,7 @@ impl RouteTracker {
     }
 
     /// Records an error for `route`. Returns true if the route had no error before.
-    pub(crate) fn set_error(&mut self, route: RouteKey, why: ErrorExplanation) -> bool {
+    pub(crate) fn set_error(&mut self, route: RouteKey, why: CloudErrorExplanation) -> bool {
         self.errors.insert(route, why).is_none()
     }
 
@@ -257,17 +257,17 @@ impl Engine {
     }
 
     /// Why the newest read failed.
-    pub fn read_error(&self) -> Option<&ErrorExplanation> {
+    pub fn read_error(&self) -> Option<&CloudErrorExplanation> {
         self.routes.read_error.as_ref()
     }
 
     /// Returns the error if the latest read failed, either entirely or just for `route`.
-    pub fn read_error_of(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
+    pub fn read_error_of(&self, route: &RouteKey) -> Option<&CloudErrorExplanation> {
         self.read_error().or_else(|| self.observed()?.error_of(route))
     }
 
     /// Returns the error from the last failed swap of `route`, or `None` once the route is correct again.
-    pub fn route_error(&self, route: &RouteKey) -> Option<&ErrorExplanation> {
+    pub fn route_error(&self, route: &RouteKey) -> Option<&CloudErrorExplanation> {
         self.routes.errors.get(route)
     }
 

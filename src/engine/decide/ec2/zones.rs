@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::decide::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use crate::decide::{Effect, Engine, OwnershipStage};
-use vipd_model::route::{CloudError, ErrorExplanation, SubnetZones};
+use vipd_model::route::{CloudError, CloudErrorExplanation, SubnetZones};
 use vipd_model::{Name, RouteKey, RouteResource, RouteTableId, RoutingMode, Time};
 
 /// The zone information that this member has read as the owner. It is discarded when the member loses ownership,
@@ -13,7 +13,7 @@ use vipd_model::{Name, RouteKey, RouteResource, RouteTableId, RoutingMode, Time}
 #[derive(Debug, Default)]
 pub(crate) struct TableZoneTracker {
     subnets: Option<SubnetZones>,
-    error: Option<ErrorExplanation>,
+    error: Option<CloudErrorExplanation>,
     next_read: Time,
     /// The tables covered by the read in progress.
     tables_being_read: Option<BTreeSet<RouteTableId>>,
@@ -131,7 +131,7 @@ impl Engine {
 /// Read access for `status`.
 impl Engine {
     /// Returns the error from the last read of the subnets, but only if the zone of some table is still unknown.
-    pub fn zone_error(&self) -> Option<&ErrorExplanation> {
+    pub fn zone_error(&self) -> Option<&CloudErrorExplanation> {
         let error = self.zones.error.as_ref()?;
         self.tables_needing_subnets().any(|table| self.is_zone_of_table_unknown(&table)).then_some(error)
     }

@@ -5,7 +5,7 @@ use super::what_if::resume;
 use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::standing::MemberStandings;
 use crate::decide::{
-    ControlRequest, Engine, MoveBlocker, OperatorOrder, PausePolicy, RequestId, RequestRefusal,
+    ControlRequest, Engine, MoveBlocker, OperatorOrder, PausedMovePolicy, RequestId, RequestRefusal,
     RequestedAction,
 };
 use crate::ledger::Ledger;
@@ -292,9 +292,9 @@ fn request(now: Time, force: &ForceRequirement) -> ControlRequest {
         id: RequestId(0),
         action: RequestedAction::Rebalance,
         pause_policy: if *force == ForceRequirement::NotNeeded {
-            PausePolicy::Refuse
+            PausedMovePolicy::Refuse
         } else {
-            PausePolicy::Move
+            PausedMovePolicy::Move
         },
         is_forced: matches!(force, ForceRequirement::AcceptsLoss(_)),
         deadline: now,

@@ -27,7 +27,7 @@ const SUSPICIOUS_FAILURES: u64 = 10;
 const ANSWERS_PER_FAILURE: u64 = 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct FrontendResponses {
+pub(crate) struct FrontendResponseTracker {
     /// `None` while HAProxy's rows are unknown.
     frontends: Option<BTreeMap<String, FrontendHistory>>,
     /// HAProxy's process at the last reading.
@@ -161,7 +161,7 @@ impl RequestSeries {
     }
 }
 
-impl FrontendResponses {
+impl FrontendResponseTracker {
     pub(crate) fn on_checkup(&mut self, now: Time, checkup: &HealthSummary, has_kept_connections: bool) {
         let is_reloaded = std::mem::replace(&mut self.process, checkup.process) != checkup.process;
         let is_first = self.frontends.is_none();
@@ -347,13 +347,13 @@ mod tests {
     }
 
     fn is_broken_with(until: u64, traffic: impl Fn(u64) -> FrontendCounters) -> bool {
-        let mut answers = FrontendResponses::default();
+        let mut answers = FrontendResponseTracker::default();
         let mut total = FrontendCounters { is_http: true, ..FrontendCounters::default() };
         for second in 0..=until {
             total = total.plus(traffic(second));
             let traffic = [("web".to_owned(), total)].into();
             let checkup = HealthSummary {
-                proxies_down: Some(vipd_model::ProxyStates { traffic, ..Default::default() }),
+                proxies_down: Some(vipd_model::DownProxiesSummary { traffic, ..Default::default() }),
                 process: Some(u32::from(second >= 30)),
                 ..HealthSummary::default()
             };

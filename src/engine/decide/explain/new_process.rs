@@ -9,12 +9,12 @@ use vipd_model::{HealthSummary, Time};
 #[derive(Debug, Default)]
 pub(crate) struct NewHaproxyProcess {
     id: Option<u32>,
-    wait: Option<FirstChecksWait>,
+    wait: Option<HaproxyFirstChecksWait>,
 }
 
 /// A time in which one process after another has been waiting for its checks.
 #[derive(Clone, Copy, Debug)]
-struct FirstChecksWait {
+struct HaproxyFirstChecksWait {
     first: Time,
     latest: Time,
     /// How many processes have started during the wait.
@@ -28,9 +28,9 @@ impl NewHaproxyProcess {
     /// `was_waiting` says whether the previous checkup still lacked the first checks.
     pub(crate) fn on_checkup(&mut self, now: Time, checkup: &HealthSummary, was_waiting: bool) {
         self.wait = match self.wait {
-            Some(wait) if was_waiting => Some(FirstChecksWait { latest: now, ..wait }),
+            Some(wait) if was_waiting => Some(HaproxyFirstChecksWait { latest: now, ..wait }),
             Some(wait) if now.since(wait.latest) < RELOAD_PAUSE => Some(wait),
-            None if was_waiting => Some(FirstChecksWait { first: now, latest: now, reloads: 0 }),
+            None if was_waiting => Some(HaproxyFirstChecksWait { first: now, latest: now, reloads: 0 }),
             Some(_) | None => None,
         };
         if checkup.process != self.id {

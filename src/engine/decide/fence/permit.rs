@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::FencingReason;
+use vipd_model::route::GateRefusalReason;
 use vipd_model::{Epoch, Term, Time};
 
 /// Proof that this member may act as the owner. When the permit was created, the member was the leader of `term` with a
@@ -92,14 +92,14 @@ impl Gate {
 
     /// Checks that a request made under `permit` may still write to the socket at `now`. The gate must be open for the
     /// same term and claim, and the current lease must last beyond `now + margin`.
-    pub fn check(&self, permit: &Permit, now: Time) -> Result<(), FencingReason> {
-        let open = self.current().ok_or(FencingReason::Closed)?;
+    pub fn check(&self, permit: &Permit, now: Time) -> Result<(), GateRefusalReason> {
+        let open = self.current().ok_or(GateRefusalReason::Closed)?;
         if (open.term, open.epoch) != (permit.term, permit.epoch) && !mutant::on(Mutant::GateEpoch) {
-            return Err(FencingReason::Superseded);
+            return Err(GateRefusalReason::Superseded);
         }
         let margin = if mutant::on(Mutant::Margin) { Duration::ZERO } else { self.margin };
         if now + margin >= open.deadline {
-            return Err(FencingReason::LeaseOver);
+            return Err(GateRefusalReason::LeaseOver);
         }
         Ok(())
     }

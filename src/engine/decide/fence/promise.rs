@@ -33,7 +33,7 @@ pub enum AppendDecision {
     Accept,
     /// Ignore the append: its leader is dead, as far as this member knows.
     IgnoreDeadLeader,
-    /// The leader was believed dead, but is alive.
+    /// Accept the append: the leader was believed dead, but is alive.
     LeaderIsAlive,
 }
 
@@ -105,15 +105,15 @@ impl Promise {
     /// Records that the leader of `term` has died. Returns false and does nothing if this member does not follow that
     /// leader, or has already declared it dead once.
     pub fn record_leader_death(&mut self, term: Term, now: Time) -> bool {
-        let follows = term == self.term && self.voted_term <= term && !self.has_declared_dead(term);
-        if follows {
+        let is_new_death = term == self.term && self.voted_term <= term && !self.has_declared_dead(term);
+        if is_new_death {
             self.leader_death = Some((term, now));
         }
-        follows
+        is_new_death
     }
 
     /// Returns true if this member has already concluded, rightly or wrongly, that the leader of `term` is dead. A
-    /// lifeline to that leader would then provide no new information.
+    /// lifeline to that leader, the connection whose end shows its death, would then provide no new information.
     pub fn has_declared_dead(&self, term: Term) -> bool {
         self.leader_death.is_some_and(|(dead_term, _)| dead_term == term) || term == self.mistaken_death_term
     }

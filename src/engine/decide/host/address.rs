@@ -40,11 +40,11 @@ pub(crate) struct AddressTracker {
     refreshed_at: Option<Time>,
     /// The last time at which this member needed the addresses for zonal routing.
     last_zonal: Option<Time>,
-    refusal: Option<AddressRefusal>,
+    refusal: Option<KernelAddressRefusal>,
     /// The reason why IPv6 VIPs cannot be added on this host, if any.
     ipv6_problem: Option<String>,
     /// Set while this member has to give up its address, normally because another member owns the VIP.
-    release: Option<AddressRelease>,
+    release: Option<VipReleaseProgress>,
     /// The first Raft term that this process saw. Before the restart, this member may have claimed the VIP in that term
     /// or any earlier term.
     first_term: Option<Term>,
@@ -62,7 +62,7 @@ struct AddressAttempt {
 
 /// Records that the kernel has repeatedly refused to add addresses.
 #[derive(Debug)]
-struct AddressRefusal {
+struct KernelAddressRefusal {
     at: Time,
     /// How long after `at` this member counts as unhealthy.
     penalty: Duration,
@@ -72,7 +72,7 @@ struct AddressRefusal {
 
 /// Tracks this member's progress in giving up its address after another member has become the owner.
 #[derive(Debug)]
-pub(crate) struct AddressRelease {
+pub(crate) struct VipReleaseProgress {
     /// The epoch of the new owner's claim.
     epoch: Option<Epoch>,
     /// When this member learned of the new owner.
@@ -86,7 +86,7 @@ pub(crate) struct AddressRelease {
     distrusts_ledger_since: Option<Time>,
 }
 
-impl AddressRelease {
+impl VipReleaseProgress {
     fn is_routed_here_manually(&self) -> bool {
         self.distrusts_ledger_since.is_some() && self.unrouted_since.is_none()
     }
@@ -253,7 +253,7 @@ impl AddressTracker {
                 });
             let mut vips = before.map_or_else(BTreeSet::new, |before| before.vips);
             vips.insert(vip);
-            self.refusal = Some(AddressRefusal { at: now.time, penalty, why, vips });
+            self.refusal = Some(KernelAddressRefusal { at: now.time, penalty, why, vips });
         }
     }
 
@@ -403,10 +403,10 @@ impl AddressTracker {
         self.lifetimes.get(vip) != Some(&AddressLifetime::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Stores `next` as the new [`AddressRelease`] state, and returns true if this member should read the routes soon. A read
+    /// Stores `next` as the new [`VipReleaseProgress`] state, and returns true if this member should read the routes soon. A read
     /// is needed when this member starts giving up its address, in case the new owner never reports. Another read is
     /// needed if a route appears to point here again, because that observation may be stale.
-    pub(crate) fn follow_release(&mut self, next: Option<AddressRelease>) -> bool {
+    pub(crate) fn follow_release(&mut self, next: Option<VipReleaseProgress>) -> bool {
         let before = std::mem::replace(&mut self.release, next);
         let Some(next) = &self.release else { return false };
         let before = before.filter(|before| before.epoch == next.epoch);
@@ -422,14 +422,14 @@ impl Engine {
         AddressInputs {
             goal: self.address_goal(now),
             must_last: self.is_owner()
-                || self.addresses.release.as_ref().is_some_and(AddressRelease::is_routed_here_manually),
+                || self.addresses.release.as_ref().is_some_and(VipReleaseProgress::is_routed_here_manually),
             had_addresses: matches!(&self.stage, OwnershipStage::Owning(owning) if owning.had_address()),
             has_interface: self.missing_interface_error.is_none(),
         }
     }
 
     /// The addresses that the kernel refused a short time ago.
-    fn recent_address_refusal(&self) -> Option<&AddressRefusal> {
+    fn recent_address_refusal(&self) -> Option<&KernelAddressRefusal> {
         self.addresses.refusal.as_ref().filter(|refused| self.now.since(refused.at) < refused.penalty)
     }
 
@@ -593,16 +593,16 @@ impl Engine {
             .collect()
     }
 
-    /// Returns the next [`AddressRelease`] state, or `None` if this member should keep the address. That state tracks whether
+    /// Returns the next [`VipReleaseProgress`] state, or `None` if this member should keep the address. That state tracks whether
     /// a route still leads here, according to the ledger and local reads. The address may be removed once no route
     /// leads here.
-    pub(crate) fn next_release(&self, now: Time) -> Option<AddressRelease> {
+    pub(crate) fn next_release(&self, now: Time) -> Option<VipReleaseProgress> {
         let is_removed = self.raft.removal_index.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
         if (owns && !is_removed) || self.has_zonal_address() {
             return None;
         }
-        // Start a new `AddressRelease` whenever the claim changes. A member that is catching up on the log may itself have
+        // Start a new `VipReleaseProgress` whenever the claim changes. A member that is catching up on the log may itself have
         // been the owner between the old claim and the new one.
         let epoch = self.ledger.claim.as_ref().map(|claim| claim.epoch);
         let before = self.addresses.release.as_ref().filter(|release| release.epoch == epoch);
@@ -618,7 +618,7 @@ impl Engine {
             && !owns
             && before.is_some_and(|d| self.seems_routed_here_manually(d))
         {
-            return Some(AddressRelease {
+            return Some(VipReleaseProgress {
                 epoch,
                 since: now,
                 unrouted_since: None,
@@ -643,7 +643,7 @@ impl Engine {
             Some(false) => known.or(Some(now)),
             None => known,
         };
-        Some(AddressRelease {
+        Some(VipReleaseProgress {
             epoch,
             since,
             unrouted_since: unrouted,
@@ -654,7 +654,7 @@ impl Engine {
 
     /// Returns true if the routes seem to have been pointed here from outside the cluster, for example by an operator
     /// after a loss of quorum. The ledger does not record such changes.
-    fn seems_routed_here_manually(&self, release: &AddressRelease) -> bool {
+    fn seems_routed_here_manually(&self, release: &VipReleaseProgress) -> bool {
         let is_owner_silent = !self.hears_owner();
         let was_added_by_hand = !release.had_address && is_owner_silent;
         let denied_since = release.unrouted_since.or(is_owner_silent.then_some(release.since));

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use crate::decide::timing::UNATTENDED_LIMIT;
 use crate::decide::{Engine, PeerReport};
 use vipd_model::{
-    BackendStates, DeclaredService, DeclaredServicePart, Health, PartFault, ServicePart, ServicePartState,
+    BackendStates, DeclaredService, DeclaredServicePart, Health, ServicePart, ServicePartFault,
+    ServicePartState,
 };
 
 impl Engine {
@@ -48,11 +49,11 @@ impl Engine {
     }
 
     fn declared_parts(&self) -> Vec<ServicePart> {
-        let tunable = &self.settings.reloadable;
+        let reloadable = &self.settings.reloadable;
         let mut parts: Vec<ServicePart> =
-            tunable.service_ports.iter().copied().map(ServicePart::Port).collect();
-        parts.extend(tunable.required_backends.iter().cloned().map(ServicePart::Backend));
-        if !tunable.service_ports.is_empty() {
+            reloadable.service_ports.iter().copied().map(ServicePart::Port).collect();
+        parts.extend(reloadable.required_backends.iter().cloned().map(ServicePart::Backend));
+        if !reloadable.service_ports.is_empty() {
             parts.extend(self.settings.vips.iter().copied().map(ServicePart::Vip));
             parts.extend(self.settings.elastic_ips.first().map(|_| ServicePart::ElasticIps));
         }
@@ -77,16 +78,20 @@ impl Engine {
             (port, Some(ServicePartState::HostOnly))
                 if entry.is_expected || self.is_offered_elsewhere(port) =>
             {
-                ServicePartState::Lacking(PartFault::BoundElsewhere)
+                ServicePartState::Lacking(ServicePartFault::BoundElsewhere)
             }
             (ServicePart::Port(port), Some(ServicePartState::Served)) if self.is_port_closed(*port) => {
-                ServicePartState::Lacking(PartFault::Closed)
+                ServicePartState::Lacking(ServicePartFault::Closed)
             }
             (ServicePart::Backend(name), Some(ServicePartState::Served)) if self.lacks_servers(&entry) => {
                 // The backend stays down when its clients have left. Otherwise they could return, and leave again.
                 let is_down = before.is_some_and(DeclaredServicePart::is_down_as_empty)
                     || self.rejections.has_turned_away(name, self.now);
-                ServicePartState::Lacking(if is_down { PartFault::Down } else { PartFault::Empty })
+                ServicePartState::Lacking(if is_down {
+                    ServicePartFault::Down
+                } else {
+                    ServicePartFault::Empty
+                })
             }
             (_, Some(state)) => state,
         };
@@ -96,8 +101,8 @@ impl Engine {
     /// A closed port stays so when an observer is lost. But a port that is closed on every member is no difference between
     /// them, in whatever order it was closed.
     fn is_port_closed(&self, port: u16) -> bool {
-        let was_closed =
-            self.declared.state(&ServicePart::Port(port)) == ServicePartState::Lacking(PartFault::Closed);
+        let was_closed = self.declared.state(&ServicePart::Port(port))
+            == ServicePartState::Lacking(ServicePartFault::Closed);
         self.port_reachability.is_closed(port, was_closed && self.members().is_open_elsewhere(port))
     }
 

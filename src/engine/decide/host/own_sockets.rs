@@ -97,7 +97,7 @@ impl ListenerTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipd_model::PartFault;
+    use vipd_model::ServicePartFault;
 
     fn plan(process: Option<u32>, are_frontends_enabled: bool) -> PortProbePlan {
         let named_ports = [80].into_iter().collect();
@@ -113,8 +113,11 @@ mod tests {
     /// Lists the only service port, which NAT leads elsewhere, and returns whether the member then lacks it.
     fn lacks_port(sockets: &mut ListenerTracker, second: u64, plan: &PortProbePlan, is_bound: bool) -> bool {
         let now = Time::from_millis(second * 1000);
-        let state =
-            if is_bound { ServicePartState::Served } else { ServicePartState::Lacking(PartFault::Unbound) };
+        let state = if is_bound {
+            ServicePartState::Served
+        } else {
+            ServicePartState::Lacking(ServicePartFault::Unbound)
+        };
         let mut addresses = Vec::from_iter(is_bound.then_some(([10, 0, 1, 10], 80).into()));
         let mut parts = [(ServicePart::Port(80), state)].into();
         sockets.follow(now, plan);
@@ -148,7 +151,8 @@ mod tests {
         for second in [0, 3] {
             assert!(!lacks_port(&mut sockets, second, &plan, true));
         }
-        let mut parts = [(ServicePart::Port(80), ServicePartState::Lacking(PartFault::Unbound))].into();
+        let mut parts =
+            [(ServicePart::Port(80), ServicePartState::Lacking(ServicePartFault::Unbound))].into();
         assert!(sockets.has_lost_socket(&parts));
         sockets.correct(Time::from_millis(9_000), &plan, &[443].into(), &mut Vec::new(), &mut parts);
         assert!(parts[&ServicePart::Port(80)].is_lacking());

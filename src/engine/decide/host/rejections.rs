@@ -11,8 +11,8 @@ use crate::decide::explain::answers::NoServerOutcome;
 use crate::decide::explain::failure_series::BackendFailureSeries;
 use crate::decide::timing::{DELAY_SPAN, REJECTION_SPAN};
 use vipd_model::{
-    BackendCounters, BackendStates, ExhaustedConnectionLimit, HealthSummary, ProxyStates, ServicePart, Time,
-    truncate,
+    BackendCounters, BackendStates, DownProxiesSummary, ExhaustedConnectionLimit, HealthSummary, ServicePart,
+    Time, truncate,
 };
 
 /// A `listen` section that has had servers counts as a dispatcher once it has passed on this many more clients than it has
@@ -20,7 +20,7 @@ use vipd_model::{
 const DISPATCHER_LEAD: u64 = 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct ClientRejections {
+pub(crate) struct HaproxyRejectionTracker {
     full_since: BTreeMap<ExhaustedConnectionLimit, Time>,
     delayed_since: Option<Time>,
     /// The backends that are required, or do not work.
@@ -60,7 +60,7 @@ struct BackendHistory {
     growth: CounterWindow<BackendCounters>,
 }
 
-impl ClientRejections {
+impl HaproxyRejectionTracker {
     pub(crate) fn on_health_summary(&mut self, now: Time, checkup: &HealthSummary) {
         self.full_since.retain(|limit, _| checkup.no_slot.contains(limit));
         for limit in &checkup.no_slot {
@@ -256,7 +256,7 @@ impl Engine {
     pub(crate) fn failing_backends(&self) -> BTreeSet<&String> {
         let mut failing: BTreeSet<&String> =
             self.backends_down_as_empty().chain(self.rejecting_backends()).collect();
-        if let Some(ProxyStates { backends, .. }) = &self.health_summary.proxies_down {
+        if let Some(DownProxiesSummary { backends, .. }) = &self.health_summary.proxies_down {
             failing.extend(backends.down.difference(&backends.weightless).chain(&backends.unpublished));
             // A rule that denies by `nbsrv` leaves no trace in the backend's counters.
             if !backends.weightless.is_empty() && self.turns_most_clients_away() {
@@ -320,7 +320,7 @@ mod tests {
 
     /// Each reading is a second, whether the backend is up, its requests, and how many of them it has turned away.
     fn is_rejecting(readings: impl IntoIterator<Item = (u64, bool, u64, u64)>) -> bool {
-        let mut rejections = ClientRejections::default();
+        let mut rejections = HaproxyRejectionTracker::default();
         let mut now = Time::from_millis(0);
         for (second, is_up, requests, turned_away) in readings {
             let counters =
@@ -330,7 +330,7 @@ mod tests {
                 up: is_up.then(|| "app".to_owned()).into_iter().collect(),
                 ..BackendStates::default()
             };
-            let down = ProxyStates { counters, backends, ..ProxyStates::default() };
+            let down = DownProxiesSummary { counters, backends, ..DownProxiesSummary::default() };
             now = Time::from_millis(second * 1000);
             rejections.on_health_summary(
                 now,

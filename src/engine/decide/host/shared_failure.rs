@@ -15,19 +15,20 @@ use crate::decide::timing::{LONGEST_SPREAD, READING_DELAY, REPORT_TIMEOUT, TEMPL
 use crate::decide::{Engine, PeerReport};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{
-    DeclaredService, DeclaredServicePart, PartFault, SERVER_SPREAD, ServicePart, ServicePartState, Time,
+    DeclaredService, DeclaredServicePart, SERVER_SPREAD, ServicePart, ServicePartFault, ServicePartState,
+    Time,
 };
 
 /// Tracks how long this member's HAProxy has served less than that of a healthy member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ProxyShortfall {
+pub(crate) struct HaproxyShortfallTracker {
     /// When the difference began, whatever its cause.
     since: Option<Time>,
     /// For each spread, when a difference with that spread began. An empty backend is not among them.
     failures: BTreeMap<Duration, Time>,
 }
 
-impl ProxyShortfall {
+impl HaproxyShortfallTracker {
     pub(crate) fn has_begun(&self) -> bool {
         self.since.is_some()
     }
@@ -42,7 +43,7 @@ impl ProxyShortfall {
 
 /// What one member's HAProxy serves.
 #[derive(Clone, Copy)]
-pub(crate) struct ProxyHealth<'a> {
+pub(crate) struct HaproxyServiceSummary<'a> {
     pub are_all_down: bool,
     pub has_server: Option<bool>,
     declared: &'a DeclaredService,
@@ -50,7 +51,7 @@ pub(crate) struct ProxyHealth<'a> {
     pub on_backups: &'a BTreeSet<String>,
 }
 
-impl<'a> ProxyHealth<'a> {
+impl<'a> HaproxyServiceSummary<'a> {
     fn of_report(report: &'a PeerReport) -> Option<Self> {
         report.proxies_down.map(|_| Self {
             are_all_down: report.are_all_proxies_down,
@@ -63,8 +64,10 @@ impl<'a> ProxyHealth<'a> {
 
     /// The required backends that are down here, and work on `other`.
     fn backends_lost_to(self, other: Self) -> impl Iterator<Item = &'a DeclaredServicePart> {
-        let failed =
-            self.declared.iter().filter(|entry| entry.state == ServicePartState::Lacking(PartFault::Down));
+        let failed = self
+            .declared
+            .iter()
+            .filter(|entry| entry.state == ServicePartState::Lacking(ServicePartFault::Down));
         failed.filter(move |here| other.declared.get(&here.part).is_some_and(|there| there.replaces(here)))
     }
 
@@ -98,8 +101,8 @@ impl<'a> ProxyHealth<'a> {
 }
 
 impl Engine {
-    pub(crate) fn next_proxy_shortfall(&self, now: Time) -> ProxyShortfall {
-        let Some(ours) = self.own_proxy_health() else { return ProxyShortfall::default() };
+    pub(crate) fn next_proxy_shortfall(&self, now: Time) -> HaproxyShortfallTracker {
+        let Some(ours) = self.own_proxy_health() else { return HaproxyShortfallTracker::default() };
         let is_total_failure = ours.are_all_down && self.rejections.has_busy_backend_down(now);
         let mut is_outdone = false;
         let mut spreads = BTreeSet::new();
@@ -110,7 +113,7 @@ impl Engine {
             }
         }
         let since = |spread| (spread, self.proxy_shortfall.failures.get(&spread).copied().unwrap_or(now));
-        ProxyShortfall {
+        HaproxyShortfallTracker {
             since: is_outdone.then(|| self.proxy_shortfall.since.unwrap_or(now)),
             failures: spreads.into_iter().map(since).collect(),
         }
@@ -120,7 +123,7 @@ impl Engine {
     ///
     /// The other HAProxy's "up" is proof only once it has checked the servers again. Only a cluster with Elastic IPs waits
     /// for that, because a needless move costs other clusters no connection.
-    fn spreads(&self, ours: ProxyHealth<'_>, other: ProxyHealth<'_>) -> Vec<Duration> {
+    fn spreads(&self, ours: HaproxyServiceSummary<'_>, other: HaproxyServiceSummary<'_>) -> Vec<Duration> {
         if self.settings.elastic_ips.is_empty()
             || ours.are_frontends_down()
             || mutant::on(Mutant::CheckInterval)
@@ -167,7 +170,7 @@ impl Engine {
         }
     }
 
-    /// Returns true if the wait of [`ProxyShortfall`] goes on against `peer`.
+    /// Returns true if the wait of [`HaproxyShortfallTracker`] goes on against `peer`.
     ///
     /// At a handover the former owner may take its followers for exited until their next reports. An Elastic IP or a zone's
     /// table must not wait twice for that, so their member ignores a short gap. Any other member restarts its wait.
@@ -202,20 +205,20 @@ impl Engine {
     }
 
     fn lacks_backend_of_others(&self, report: &PeerReport) -> bool {
-        ProxyHealth::of_report(report).is_some_and(|proxies| self.has_proxy_shortfall(proxies))
+        HaproxyServiceSummary::of_report(report).is_some_and(|proxies| self.has_proxy_shortfall(proxies))
     }
 
     /// Returns true if `proxies` fall short of those of a healthy member that may own the VIP.
-    fn has_proxy_shortfall(&self, proxies: ProxyHealth<'_>) -> bool {
+    fn has_proxy_shortfall(&self, proxies: HaproxyServiceSummary<'_>) -> bool {
         let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
         let ours = self.own_proxy_health();
         self.does_peer_serve_more(proxies)
             || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
-    pub(crate) fn own_proxy_health(&self) -> Option<ProxyHealth<'_>> {
+    pub(crate) fn own_proxy_health(&self) -> Option<HaproxyServiceSummary<'_>> {
         let down = self.health_summary.proxies_down.as_ref()?;
-        Some(ProxyHealth {
+        Some(HaproxyServiceSummary {
             are_all_down: down.is_total,
             has_server: down.backends.has_server,
             declared: &self.declared,
@@ -224,7 +227,7 @@ impl Engine {
         })
     }
 
-    fn does_peer_serve_more(&self, proxies: ProxyHealth<'_>) -> bool {
+    fn does_peer_serve_more(&self, proxies: HaproxyServiceSummary<'_>) -> bool {
         self.peers_serving_more(proxies, |peer| peer.is_reachable).next().is_some()
     }
 
@@ -232,16 +235,16 @@ impl Engine {
     /// unhealthy, and allowed to own the VIP.
     fn peers_serving_more(
         &self,
-        proxies: ProxyHealth<'_>,
+        proxies: HaproxyServiceSummary<'_>,
         is_present: impl Fn(&PeerReport) -> bool,
-    ) -> impl Iterator<Item = ProxyHealth<'_>> {
+    ) -> impl Iterator<Item = HaproxyServiceSummary<'_>> {
         self.peers.iter().filter_map(move |(name, peer)| {
             let may_own =
                 !self.ledger.drained.contains(name) && !self.is_witness(name) && peer.ineligible.is_none();
             if !may_own || !is_present(peer) || peer.health.is_unhealthy() {
                 return None;
             }
-            ProxyHealth::of_report(peer).filter(|other| proxies.fall_short_of(*other))
+            HaproxyServiceSummary::of_report(peer).filter(|other| proxies.fall_short_of(*other))
         })
     }
 }

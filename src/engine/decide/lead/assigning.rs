@@ -5,11 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::owning::OwningStage;
-use super::proposal::ProposalTimer;
+use super::proposal::ProposalRetryTimer;
 use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::standing::{MemberStanding, MemberStandings};
-use crate::decide::choice::place::assignees::{AssignableResources, PossibleAssignees, ResourceState};
-use crate::decide::choice::place::assignment::{ResourceAssignees, ResourcePool, ReturnPolicy};
+use crate::decide::choice::place::assignees::{
+    AssignableResources, PossibleAssignees, ResourceAssignmentFacts,
+};
+use crate::decide::choice::place::assignment::{PoolFailbackPolicy, ResourceAssignees, ResourcePool};
 use crate::decide::choice::place::next_assignees::NextAssignees;
 use crate::decide::choice::place::reasons::StayingClients;
 use crate::decide::swaps::record::SwapProgress;
@@ -44,8 +46,8 @@ pub(crate) struct RouteAssigner {
     staying_clients: Vec<StayingClients>,
     /// The moves of the proposals since the last adopted assignment, by resource and target.
     proposed_moves: BTreeMap<(RouteResource, Name), MoveRationale>,
-    assign_proposal: ProposalTimer,
-    confirm_proposal: ProposalTimer,
+    assign_proposal: ProposalRetryTimer,
+    confirm_proposal: ProposalRetryTimer,
 }
 
 impl RouteAssigner {
@@ -77,8 +79,8 @@ impl RouteAssigner {
             is_outdated: false,
             staying_clients: Vec::new(),
             proposed_moves: BTreeMap::new(),
-            assign_proposal: ProposalTimer::new(now),
-            confirm_proposal: ProposalTimer::new(now),
+            assign_proposal: ProposalRetryTimer::new(now),
+            confirm_proposal: ProposalRetryTimer::new(now),
         }
     }
 
@@ -122,7 +124,7 @@ impl RouteAssigner {
         let (version, before) =
             std::mem::replace(&mut self.adopted_assignment, (newer.version, newer.assignees.clone()));
         (self.last_review, self.assign_proposal, self.confirm_proposal) =
-            (None, ProposalTimer::new(now), ProposalTimer::new(now));
+            (None, ProposalRetryTimer::new(now), ProposalRetryTimer::new(now));
         let is_in_history = newer.history.back().is_some_and(|entry| entry.version > version);
         let mut moves: BTreeMap<(&Name, &Name), Vec<RouteResource>> = BTreeMap::new();
         for AssigneeChange { resource, from, to } in changes(&before, &newer.assignees, me) {
@@ -144,7 +146,7 @@ impl RouteAssigner {
     /// member.
     pub(crate) fn confirm(&mut self, now: Time, resources: Vec<RouteResource>, out: &mut Vec<Effect>) {
         if resources.is_empty() {
-            self.confirm_proposal = ProposalTimer::new(now);
+            self.confirm_proposal = ProposalRetryTimer::new(now);
         } else if self.confirm_proposal.is_due(now) {
             out.push(
                 self.confirm_proposal
@@ -357,7 +359,7 @@ impl Engine {
                         (!current.assignees.contains_key(resource))
                             .then(|| "no member has been assigned yet".to_owned())
                     };
-                    ResourceState { change, ..self.resource_state(&route, owning) }
+                    ResourceAssignmentFacts { change, ..self.resource_state(&route, owning) }
                 });
             }
         }
@@ -384,11 +386,11 @@ impl Engine {
                 .filter(|name| self.is_in_zone(name, zone))
                 .cloned()
                 .collect(),
-            return_policy: ReturnPolicy::WhenFit,
+            return_policy: PoolFailbackPolicy::WhenFit,
         }
     }
 
-    fn resource_state(&self, route: &RouteKey, owning: &OwningStage) -> ResourceState {
+    fn resource_state(&self, route: &RouteKey, owning: &OwningStage) -> ResourceAssignmentFacts {
         let assignment = &self.ledger.assignment;
         let resource = route.resource();
         let shown = self.observed().and_then(|observed| match observed.routes.get(route) {
@@ -422,7 +424,7 @@ impl Engine {
         if route.is_elastic() && !owning.swaps().record(route).is_accepted() {
             refused.retain(|name| Some(name) != shown);
         }
-        ResourceState {
+        ResourceAssignmentFacts {
             assignee: assignee.cloned(),
             former_assignee: if is_open { shown_former.cloned() } else { None },
             refused_targets: refused.into_iter().chain(blocked.cloned()).collect(),

@@ -1,9 +1,9 @@
 //! The stage of a leader that has not yet claimed the VIP in its term. The leader either claims the VIP, or hands the
 //! leadership to a better owner.
 
-use super::move_times::MoveTimes;
+use super::move_times::MoveTimestamps;
 use super::owning::OwningStage;
-use super::proposal::ProposalTimer;
+use super::proposal::ProposalRetryTimer;
 use crate::decide::choice::place::elected::{ClaimDecision, WonElection};
 use crate::decide::choice::place::passed_over::PickedOwner;
 use crate::decide::{Effect, Engine, LogNotice, MoveRationale, OwnershipStage, RaftView, StepTime};
@@ -13,12 +13,12 @@ use vipd_model::{Name, Time};
 
 #[derive(Debug)]
 pub(crate) struct ClaimingStage {
-    move_times: MoveTimes,
+    move_times: MoveTimestamps,
     since: Time,
     /// The length of the log when this member was elected. Every entry committed before the election is at or below
     /// this index.
     log_end: u64,
-    claim_proposal: ProposalTimer,
+    claim_proposal: ProposalRetryTimer,
     /// Whether `LogNotice::ClaimingStage` was reported.
     reported_claiming: bool,
     /// Whether `LogNotice::NotClaiming` was reported.
@@ -29,10 +29,10 @@ pub(crate) struct ClaimingStage {
 impl ClaimingStage {
     pub(crate) fn begin(now: StepTime, view: &RaftView) -> Self {
         Self {
-            move_times: MoveTimes::begin(view.last_append_at, view.campaigned_at, now.time),
+            move_times: MoveTimestamps::begin(view.last_append_at, view.campaigned_at, now.time),
             since: now.time,
             log_end: view.last_index,
-            claim_proposal: ProposalTimer::new(now.time),
+            claim_proposal: ProposalRetryTimer::new(now.time),
             reported_claiming: false,
             reported_not_claiming: false,
             has_awaited_owner: false,

@@ -9,12 +9,12 @@ use super::elections::transfer_delay;
 use super::owning::OwningStage;
 use super::stop::STOP_REQUEST;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::place::owner::{HandoverPlan, Successor};
 use crate::decide::timing::{CALL_END_MARGIN, TRANSFER_INTERVAL};
 use crate::decide::{
     ControlRequest, ControlResponse, Effect, Engine, LogNotice, MoveInitiator, MoveRationale, OwnershipStage,
-    PausePolicy, RaftView, RequestId, RequestRefusal, StepTime,
+    PausedMovePolicy, RaftView, RequestId, RequestRefusal, StepTime,
 };
 use crate::ledger::{LedgerCommand, MoveKind, SwitchoverReason};
 use vipd_model::mutant::{self, Mutant};
@@ -182,7 +182,7 @@ impl Engine {
     }
 
     /// Checks that a requested move or rebalance can start now.
-    fn check_move_may_start(&self, now: Time, while_paused: PausePolicy) -> Result<(), RequestRefusal> {
+    fn check_move_may_start(&self, now: Time, while_paused: PausedMovePolicy) -> Result<(), RequestRefusal> {
         // The request of a finished move may still wait for its routes. That must not keep the next one from the new owner.
         if let Some(w) = &self.transfers.pending_switchover
             && !self.ledger.claim.as_ref().is_some_and(|claim| claim.done && Some(claim.epoch) > w.from_epoch)
@@ -200,7 +200,7 @@ impl Engine {
                     .map_or(RequestRefusal::NoClaim, RequestRefusal::NoEligibleMember));
             }
         }
-        if self.ledger.paused.is_some() && while_paused == PausePolicy::Refuse {
+        if self.ledger.paused.is_some() && while_paused == PausedMovePolicy::Refuse {
             return Err(RequestRefusal::Paused);
         }
         Ok(())
@@ -365,7 +365,7 @@ impl Engine {
 
     /// Prefers members that we have not tried yet.
     fn pick_next_transfer_target(&self, facts: &PlacementFacts<'_>) -> Option<Name> {
-        let best = facts.pick_best_by(&SuccessorFilter::AnyEligible, |member| {
+        let best = facts.pick_best_by(&HandoverPurpose::AnyEligible, |member| {
             Ok([(usize::from(self.was_asked_to_lead(member.name())), "it was asked already")])
         })?;
         Some(best.name)

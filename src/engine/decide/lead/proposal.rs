@@ -11,14 +11,14 @@ use vipd_model::Time;
 /// The retry timer for a proposed command. The command is normally retried after one second. If Raft rejects it, the
 /// retry comes sooner, after a delay that doubles with each rejection.
 #[derive(Debug)]
-pub(crate) struct ProposalTimer {
+pub(crate) struct ProposalRetryTimer {
     /// The last command proposed, unless it has failed.
     last_command: Option<LedgerCommand>,
     not_before: Time,
     pause: Duration,
 }
 
-impl ProposalTimer {
+impl ProposalRetryTimer {
     pub(crate) fn new(now: Time) -> Self {
         Self { last_command: None, not_before: now, pause: PROPOSAL_RETRY.first }
     }

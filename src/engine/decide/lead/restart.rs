@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The wait only delays an election or a reassignment, so the fence does not depend on it. Whenever a condition is missing,
-//! the member stops as it does for good (`stop.rs`), and the others act as after a crash.
+//! the member hands over as in a permanent stop (`stop.rs`), and the others act as after a crash.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub(crate) enum RestartPhase {
 
 /// Why a member hands its clients over, although it is only restarted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RestartObstacle {
+pub enum RestartHandoverReason {
     #[error("this member has no route")]
     NoClients,
     #[error("this member is unhealthy or drained")]
@@ -56,12 +56,12 @@ pub enum RestartWaitOutcome {
 /// The restarts of other members for which this one waits.
 #[derive(Debug, Default)]
 pub(crate) struct PeerRestarts {
-    waits: BTreeMap<Name, RestartWait>,
+    waits: BTreeMap<Name, PeerRestartWait>,
     holds_elections: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct RestartWait {
+struct PeerRestartWait {
     since: Time,
     /// The term in which the restart was announced.
     term: Term,
@@ -69,7 +69,7 @@ struct RestartWait {
 
 impl PeerRestarts {
     pub(crate) fn begin_wait(&mut self, name: &Name, now: Time, term: Term, out: &mut Vec<Effect>) {
-        self.waits.insert(name.clone(), RestartWait { since: now, term });
+        self.waits.insert(name.clone(), PeerRestartWait { since: now, term });
         out.push(Effect::Notify(LogNotice::RestartAwaited(name.clone())));
     }
 
@@ -113,13 +113,13 @@ impl PeerReport {
 /// The member that restarts.
 impl Engine {
     /// Returns the next state of a restart that was announced at `since`.
-    pub(crate) fn next_restart(&self, since: Time) -> Result<RestartPhase, RestartObstacle> {
+    pub(crate) fn next_restart_phase(&self, since: Time) -> Result<RestartPhase, RestartHandoverReason> {
         let members = self.members();
         self.check_restart(&members)?;
         let missing = if !self.can_clients_do_without_vipd(&members) {
-            RestartObstacle::OwnerNeeded
+            RestartHandoverReason::OwnerNeeded
         } else if !self.is_restart_confirmed(&members) {
-            RestartObstacle::Unconfirmed
+            RestartHandoverReason::Unconfirmed
         } else {
             return Ok(RestartPhase::Confirmed);
         };
@@ -130,22 +130,22 @@ impl Engine {
         }
     }
 
-    fn check_restart(&self, members: &MemberStates<'_>) -> Result<(), RestartObstacle> {
+    fn check_restart(&self, members: &MemberStates<'_>) -> Result<(), RestartHandoverReason> {
         let me = &self.settings.me;
         let has_zone = self.routing() == RoutingMode::Zonal && self.ledger.assignment.has_member(me);
         if self.ledger.owner() != Some(me) && !has_zone {
-            Err(RestartObstacle::NoClients)
+            Err(RestartHandoverReason::NoClients)
         } else if members.local.grade() != ServiceGrade::Healthy
             || members.local.is_drained
             || self.proxy_shortfall.has_begun()
         {
-            Err(RestartObstacle::UnhealthyOrDrained)
+            Err(RestartHandoverReason::UnhealthyOrDrained)
         } else if self.settings.address_lifetime.is_some()
             || self.settings.reloadable.on_quorum_loss != QuorumLossPolicy::Hold
         {
-            Err(RestartObstacle::AddressExpires)
+            Err(RestartHandoverReason::AddressExpires)
         } else if !members.answers_probes(me) {
-            Err(RestartObstacle::PortsUnreachable)
+            Err(RestartHandoverReason::PortsUnreachable)
         } else {
             Ok(())
         }
@@ -201,7 +201,7 @@ impl Engine {
 
     fn restart_wait_outcome(
         &self,
-        wait: RestartWait,
+        wait: PeerRestartWait,
         name: &Name,
         members: &MemberStates<'_>,
     ) -> Option<RestartWaitOutcome> {
@@ -221,11 +221,11 @@ impl Engine {
     }
 
     /// A report from the new process is not enough, because the usual rules would still find the member missing in Raft.
-    fn has_returned(&self, member: &MemberState<'_>, report: &PeerReport, wait: RestartWait) -> bool {
+    fn has_returned(&self, member: &MemberState<'_>, report: &PeerReport, wait: PeerRestartWait) -> bool {
         if report.is_restarting || report.is_quarantined {
             false
         } else if self.raft.role == RaftRole::Leader {
-            member.acknowledged_at.is_some_and(|sent| self.now.since(sent) < self.settings.election_max)
+            member.acknowledged_at.is_some_and(|at| self.now.since(at) < self.settings.election_max)
         } else if self.ledger.owner() == Some(member.name()) {
             self.raft.term > wait.term && self.raft.leader.is_some()
         } else {
@@ -250,9 +250,10 @@ impl Engine {
     fn does_assignee_serve(&self, member: &MemberState<'_>) -> bool {
         let is_staying = !member.is_stopping() && !member.notice_urgency().is_leaving();
         let is_sound = member.is_reporting() && member.grade() <= ServiceGrade::Unknown;
-        // A member that knows of its closed ports is not lost.
-        let knows = self.peers.get(member.name()).is_some_and(|report| report.port_finding.is_some());
-        let is_lost = member.contact.ports.are_all_closed() && !knows;
+        // Closed ports show a lost host only if the member has not reported them itself.
+        let reports_closed_ports =
+            self.peers.get(member.name()).is_some_and(|report| report.port_finding.is_some());
+        let is_lost = member.contact.ports.are_all_closed() && !reports_closed_ports;
         member.is_awaited || (is_staying && is_sound && !is_lost)
     }
 }

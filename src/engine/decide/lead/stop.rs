@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::decide::timing::{ADDRESS_LINGER, LAST_ROUTE_WAIT, STOP_DEADLINE, STOP_RETRY};
 use crate::decide::{
-    ControlRequest, ControlResponse, Effect, Engine, LogNotice, MoveInitiator, PausePolicy, RequestId,
+    ControlRequest, ControlResponse, Effect, Engine, LogNotice, MoveInitiator, PausedMovePolicy, RequestId,
     RequestRefusal, RequestedAction, TransferMode,
 };
 use crate::ledger::SwitchoverCause;
@@ -95,7 +95,7 @@ impl Engine {
         ControlRequest {
             id: STOP_REQUEST,
             action,
-            pause_policy: PausePolicy::Move,
+            pause_policy: PausedMovePolicy::Move,
             // If only vipd stops, its HAProxy goes on serving, so the clients need not settle for less.
             is_forced: self.is_host_stopping(),
             deadline: self.now + STOP_DEADLINE,

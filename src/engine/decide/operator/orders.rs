@@ -6,9 +6,9 @@
 
 use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::standing::MemberStandings;
-use crate::decide::lead::proposal::ProposalTimer;
+use crate::decide::lead::proposal::ProposalRetryTimer;
 use crate::decide::{
-    ControlRequest, Effect, Engine, OperatorOrder, PausePolicy, RaftRole, RequestRefusal, StepTime,
+    ControlRequest, Effect, Engine, OperatorOrder, PausedMovePolicy, RaftRole, RequestRefusal, StepTime,
 };
 use crate::ledger::{Ledger, LedgerCommand, SwitchoverCause};
 use vipd_model::{Name, Time};
@@ -28,7 +28,7 @@ struct PendingOrder {
     request: ControlRequest,
     order: OperatorOrder,
     command: LedgerCommand,
-    proposal: ProposalTimer,
+    proposal: ProposalRetryTimer,
     /// True once the order has appeared in the ledger. It must not be proposed again after that, because a later order
     /// may have revoked it.
     was_in_force: bool,
@@ -71,7 +71,7 @@ impl PendingOrders {
             request: request.clone(),
             order: directive.clone(),
             command: directive.command(now),
-            proposal: ProposalTimer::new(now.time),
+            proposal: ProposalRetryTimer::new(now.time),
             was_in_force: false,
         });
     }
@@ -160,8 +160,8 @@ impl Engine {
             }
             OperatorOrder::Drain(name) if self.ledger.assignment.has_member(name) => {
                 match request.pause_policy {
-                    PausePolicy::Refuse if self.ledger.paused.is_some() => Err(RequestRefusal::Paused),
-                    PausePolicy::Refuse | PausePolicy::Move => {
+                    PausedMovePolicy::Refuse if self.ledger.paused.is_some() => Err(RequestRefusal::Paused),
+                    PausedMovePolicy::Refuse | PausedMovePolicy::Move => {
                         facts.check_substitutes(standings, name, request.departure())
                     }
                 }
@@ -191,7 +191,7 @@ impl Engine {
         }
         // Ignore a pause here, because `check_order` already checked for one when the order arrived.
         let transfer = ControlRequest {
-            pause_policy: PausePolicy::Move,
+            pause_policy: PausedMovePolicy::Move,
             ..request.as_transfer(SwitchoverCause::Drain.reason(me, ""))
         };
         match self.transfer_target(now.time, None, &transfer) {

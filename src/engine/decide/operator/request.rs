@@ -11,7 +11,7 @@ pub struct ControlRequest {
     pub id: RequestId,
     pub action: RequestedAction,
     /// What to do if the request needs a move while the cluster is paused.
-    pub pause_policy: PausePolicy,
+    pub pause_policy: PausedMovePolicy,
     /// Whether the clients may go to a member that would serve them worse.
     pub is_forced: bool,
     /// When the caller stops waiting.
@@ -73,7 +73,7 @@ pub enum OperatorOrder {
 
 /// How to treat a request for a move while the cluster is paused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PausePolicy {
+pub enum PausedMovePolicy {
     Refuse,
     Move,
 }

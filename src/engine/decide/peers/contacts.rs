@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::decide::choice::evidence::reachability::PortFinding;
+use crate::decide::choice::evidence::reachability::UnreachablePortFinding;
 use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::timing::{ROUTE_LAG_MAX, STALL_MEMORY, UNATTENDED_LIMIT};
 use crate::decide::{Effect, Engine, PeerReport};
@@ -22,7 +22,7 @@ use vipd_model::{
 
 /// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PeerContact {
+pub struct PeerConnectivity {
     /// True if the observer has lost contact with the other member's vipd.
     pub is_missed: bool,
     /// Whether the other member serves clients, according to its own report. This is a second opinion for peers that
@@ -121,16 +121,16 @@ pub struct PortProbeView {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct PeerContacts {
+pub(crate) struct PeerConnectivityTracker {
     /// For each `(observer, member)` pair, when we learned that the observer had lost contact with the member.
     missed: BTreeMap<(Name, Name), Time>,
     /// The contacts as they were last announced.
-    announced: BTreeMap<Name, PeerContact>,
+    announced: BTreeMap<Name, PeerConnectivity>,
     plan: PortProbePlan,
     view: PortProbeView,
 }
 
-impl PeerContacts {
+impl PeerConnectivityTracker {
     pub(crate) fn on_probed(&mut self, view: PortProbeView) {
         self.view = view;
     }
@@ -155,7 +155,7 @@ impl PeerContacts {
 
     pub(crate) fn publish(
         &mut self,
-        contacts: BTreeMap<Name, PeerContact>,
+        contacts: BTreeMap<Name, PeerConnectivity>,
         plan: PortProbePlan,
         out: &mut Vec<Effect>,
     ) {
@@ -184,14 +184,14 @@ impl Engine {
         all
     }
 
-    pub(crate) fn contact_with(&self, name: &Name) -> PeerContact {
+    pub(crate) fn contact_with(&self, name: &Name) -> PeerConnectivity {
         let asked = self.contacts.missed_since(name);
         let answer = self
             .peers
             .get(name)
             .filter(|report| report.is_reachable && asked.is_some_and(|at| report.received_at >= at));
         let is_in_doubt = self.standings.get(name).is_some_and(|record| record.may_share_failure);
-        PeerContact {
+        PeerConnectivity {
             is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
             serves: answer.map(|report| ServiceGrade::of(report).is_up() || is_in_doubt),
             has_failed: answer.is_some_and(|report| self.shows_failure(report)),
@@ -202,11 +202,11 @@ impl Engine {
     }
 
     /// This member's view of each other member, omitting empty entries.
-    pub(crate) fn contacts(&self) -> BTreeMap<Name, PeerContact> {
+    pub(crate) fn contacts(&self) -> BTreeMap<Name, PeerConnectivity> {
         let others =
             self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
         let contacts = others.map(|name| (name.clone(), self.contact_with(name)));
-        contacts.filter(|(_, contact)| *contact != PeerContact::default()).collect()
+        contacts.filter(|(_, contact)| *contact != PeerConnectivity::default()).collect()
     }
 
     pub(crate) fn probe_plan(&self) -> PortProbePlan {
@@ -303,7 +303,7 @@ impl Engine {
     }
 
     /// Returns the local service port that no other member can reach, if any, with the finding on that port.
-    pub(crate) fn closed_port(&self) -> Option<(u16, PortFinding)> {
+    pub(crate) fn closed_port(&self) -> Option<(u16, UnreachablePortFinding)> {
         self.port_reachability.finding()
     }
 
@@ -319,7 +319,8 @@ impl Engine {
     /// Returns why clients cannot reach this member. Returns `None` unless the finding is `Unreachable`, which moves
     /// the clients to another member.
     pub(crate) fn why_unreachable(&self) -> Option<String> {
-        let (port, _) = self.closed_port().filter(|(_, finding)| *finding == PortFinding::Unreachable)?;
+        let (port, _) =
+            self.closed_port().filter(|(_, finding)| *finding == UnreachablePortFinding::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))
     }
 }

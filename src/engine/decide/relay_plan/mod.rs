@@ -43,7 +43,7 @@ pub struct RelayPlan {
     /// The hosts that this owner stops directing, so that each host's own vipd takes over. Without an explicit release,
     /// a kernel would keep following the owner's last directions for some seconds, even if they are stale.
     pub released_hosts: Vec<Name>,
-    pub socket_action: SocketAction,
+    pub socket_action: ClientSocketAction,
     /// True if this host's forwarding rules must stay in place after vipd exits, because packets may still need them.
     pub outlasts_vipd: bool,
 }
@@ -98,7 +98,7 @@ impl RelayDirections {
 
 /// What to do with the local sockets of client connections to the VIPs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum SocketAction {
+pub enum ClientSocketAction {
     #[default]
     Ignore,
     Count,
@@ -150,7 +150,7 @@ pub(super) struct RelayPlanner {
     last_silent: BTreeMap<Name, Time>,
     /// With zonal routing: when each member last had a route, or was the substitute of a host.
     last_routed: BTreeMap<Name, Time>,
-    /// When the plan switched to `SocketAction::Count`.
+    /// When the plan switched to `ClientSocketAction::Count`.
     counting_since: Option<Time>,
     /// When HAProxy was first seen to be frozen.
     frozen_since: Option<Time>,
@@ -286,20 +286,20 @@ impl RelayPlanner {
         }
     }
 
-    fn socket_action(&self, s: &RelayInputs<'_>) -> SocketAction {
+    fn socket_action(&self, s: &RelayInputs<'_>) -> ClientSocketAction {
         if s.owner.is_none_or(|owner| owner == s.me) {
-            return SocketAction::Ignore;
+            return ClientSocketAction::Ignore;
         }
         let are_useless = !s.has_address || self.has_haproxy_stayed_frozen(s.now);
         let has_owned_lately =
             self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
-            _ if !are_useless => SocketAction::Count,
+            _ if !are_useless => ClientSocketAction::Count,
             // We have not owned the VIP lately, so do not close these sockets. Another program may be managing the VIP,
             // for example keepalived during a migration.
-            _ if !has_owned_lately => SocketAction::Ignore,
-            Some(0) => SocketAction::Ignore,
-            Some(_) | None => SocketAction::Close,
+            _ if !has_owned_lately => ClientSocketAction::Ignore,
+            Some(0) => ClientSocketAction::Ignore,
+            Some(_) | None => ClientSocketAction::Close,
         }
     }
 
@@ -338,7 +338,7 @@ impl RelayPlanner {
         self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
         let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };
         self.counting_since =
-            (plan.socket_action == SocketAction::Count).then(|| self.counting_since.unwrap_or(s.now));
+            (plan.socket_action == ClientSocketAction::Count).then(|| self.counting_since.unwrap_or(s.now));
         if plan != self.plan {
             self.plan = plan.clone();
             out.push(Effect::Relay(plan));

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{RelayDirections, RelayInputs, RelayPlan, RelayPlanner, SocketAction, are_linked};
+use super::{ClientSocketAction, RelayDirections, RelayInputs, RelayPlan, RelayPlanner, are_linked};
 use crate::decide::choice::evidence::standing::{MemberStanding, StandingRecord};
 use crate::decide::timing::DIRECTIONS_LAG;
 use crate::decide::{PeerReport, RaftRole};
@@ -155,13 +155,13 @@ impl RelayPlanner {
             })
     }
 
-    fn zonal_socket_action(&self, s: &RelayInputs<'_>, directions: &RelayDirections) -> SocketAction {
+    fn zonal_socket_action(&self, s: &RelayInputs<'_>, directions: &RelayDirections) -> ClientSocketAction {
         if self.has_haproxy_stayed_frozen(s.now) && directions.new_connections_to.is_some() {
-            SocketAction::Close
+            ClientSocketAction::Close
         } else if self.unassigned_since.is_some() || self.predecessors.is_recent(s.now, s.me) {
-            SocketAction::Count
+            ClientSocketAction::Count
         } else {
-            SocketAction::Ignore
+            ClientSocketAction::Ignore
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::decide::timing::BUDGET_REFILL_INTERVAL;
 use vipd_model::Time;
-use vipd_model::route::SwapAction;
+use vipd_model::route::RouteSwapAction;
 
 /// The budget of each action, by its name.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub(super) struct Ec2CallBudgets(BTreeMap<&'static str, TokenBucket>);
 
 impl Ec2CallBudgets {
     /// Takes one call from the budget of `verb`. False if none is left.
-    pub(super) fn take(&mut self, verb: SwapAction, now: Time) -> bool {
+    pub(super) fn take(&mut self, verb: RouteSwapAction, now: Time) -> bool {
         self.0.entry(verb.api_name()).or_insert_with(|| TokenBucket::full(now)).take(now)
     }
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::budget::Ec2CallBudgets;
-use self::record::{CONTENTION_THRESHOLD, EndedSwapCall, RouteRecord, SwapProgress};
+use self::record::{CONTENTION_THRESHOLD, EndedSwapCall, RouteSwapRecord, SwapProgress};
 use self::rewrites::RewriteBackoff;
 use super::timing::{READ_LAG, READ_WAIT};
 use vipd_model::mutant::{self, Mutant};
@@ -28,7 +28,7 @@ type UnsettledRoutes = BTreeMap<RouteKey, u64>;
 
 #[derive(Debug)]
 pub(crate) struct RouteSwapTracker {
-    records: BTreeMap<RouteKey, RouteRecord>,
+    records: BTreeMap<RouteKey, RouteSwapRecord>,
     intent: Option<SwapIntent>,
     claimed_at: Time,
     /// When the latest intent was proposed. The claim counts as the first intent.
@@ -74,8 +74,8 @@ impl RouteSwapTracker {
         }
     }
 
-    pub(super) fn record_mut(&mut self, route: &RouteKey) -> &mut RouteRecord {
-        self.records.entry(route.clone()).or_insert_with(RouteRecord::new)
+    pub(super) fn record_mut(&mut self, route: &RouteKey) -> &mut RouteSwapRecord {
+        self.records.entry(route.clone()).or_insert_with(RouteSwapRecord::new)
     }
 
     pub(super) fn on_proposed(&mut self, now: Time, serial: u64, swaps: Vec<RouteSwap>) {
@@ -196,14 +196,14 @@ impl RouteSwapTracker {
 
     /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
     pub(super) fn on_unknown_calls_expired(&mut self) {
-        self.records.values_mut().for_each(RouteRecord::on_unknown_calls_expired);
+        self.records.values_mut().for_each(RouteSwapRecord::on_unknown_calls_expired);
     }
 }
 
 /// Queries.
 impl RouteSwapTracker {
-    pub(super) fn record(&self, route: &RouteKey) -> &RouteRecord {
-        static UNTOUCHED: RouteRecord = RouteRecord::new();
+    pub(super) fn record(&self, route: &RouteKey) -> &RouteSwapRecord {
+        static UNTOUCHED: RouteSwapRecord = RouteSwapRecord::new();
         self.records.get(route).unwrap_or(&UNTOUCHED)
     }
 
@@ -231,7 +231,7 @@ impl RouteSwapTracker {
     }
 
     /// Returns the routes with a pending change. A change is pending until a read confirms it.
-    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (&RouteKey, &RouteRecord)> {
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (&RouteKey, &RouteSwapRecord)> {
         self.records.iter().filter(|(_, record)| record.progress().is_some())
     }
 
@@ -257,7 +257,7 @@ impl RouteSwapTracker {
         &self,
         now: Time,
         route: &RouteKey,
-        record: &RouteRecord,
+        record: &RouteSwapRecord,
         is_unreadable: impl Fn(&RouteKey) -> bool,
     ) -> bool {
         // An Elastic IP never waits for routes, whose intents may follow each other for a long time.

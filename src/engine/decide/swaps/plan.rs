@@ -1,7 +1,7 @@
 //! Compares the desired routes with the observed ones, and chooses the EC2 call that corrects each wrong route.
 
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{ObservedRoutes, RouteDestination, RouteSwap, SwapAction};
+use vipd_model::route::{ObservedRoutes, RouteDestination, RouteSwap, RouteSwapAction};
 use vipd_model::{AllocationId, ObservedRoute, RouteKey, RouteTableId, Vip};
 
 /// The action for one route.
@@ -76,10 +76,12 @@ pub(crate) fn swap(
         Some(private_ip) => {
             let is_possible = is_free(observed?, &destination)
                 && observed?.elastic_ips.keys().any(|id| id.as_str() == route.id());
-            is_possible.then_some(SwapAction::Associate(private_ip))?
+            is_possible.then_some(RouteSwapAction::Associate(private_ip))?
         }
-        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => SwapAction::Create,
-        None => SwapAction::Replace,
+        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => {
+            RouteSwapAction::Create
+        }
+        None => RouteSwapAction::Replace,
     };
     Some(RouteSwap { route: route.clone(), eni: destination.eni, action: verb })
 }

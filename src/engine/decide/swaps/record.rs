@@ -8,7 +8,7 @@
 //!     none -- has to move --> NotAccepted -- EC2 accepts --> Accepted -- read wrong --> Contradicted
 //!       ^---------------- read right ---------------------------'-----------------------------'
 //!
-//!   CallOutcomeState
+//!   SwapOutcomeState
 //!     NothingToRecord -- answered --> Known -- in the ledger, or sent again --> NothingToRecord
 //!       '-------------- no answer --> Unknown -- the call's signature has expired --> NothingToRecord
 //!
@@ -27,11 +27,11 @@ use vipd_model::{EniId, ObservedRoute, Time};
 /// number of changes is unlikely to be accidental (FAULTS 43).
 pub(crate) const CONTENTION_THRESHOLD: usize = 5;
 
-/// The maximum number of timestamps kept in `RouteRecord::external_changes`.
+/// The maximum number of timestamps kept in `RouteSwapRecord::external_changes`.
 const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
-pub(crate) struct RouteRecord {
+pub(crate) struct RouteSwapRecord {
     /// When the last intent for this route was proposed.
     proposed_at: Option<Time>,
     call: SwapCallState,
@@ -41,7 +41,7 @@ pub(crate) struct RouteRecord {
     contradicting_reads: Option<(Time, Time)>,
     /// Where the last read showed an Elastic IP that somebody else has moved. Cleared once a swap is pending.
     misplaced_at: Option<ObservedRoute>,
-    outcome_state: CallOutcomeState,
+    outcome_state: SwapOutcomeState,
     read_state: RouteReadState,
     /// The latest call that EC2 accepted or whose outcome is unknown.
     last_write: Option<RouteWrite>,
@@ -83,7 +83,7 @@ pub(crate) enum SwapProgress {
 
 /// Whether the outcomes of the route's calls are ready to be recorded in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum CallOutcomeState {
+enum SwapOutcomeState {
     /// There is nothing to record: a call is in flight, or the ledger has every outcome.
     NothingToRecord,
     /// Every call has finished with a known outcome.
@@ -122,7 +122,7 @@ pub(crate) struct EndedSwapCall {
 }
 
 /// Methods that update the record.
-impl RouteRecord {
+impl RouteSwapRecord {
     pub(crate) const fn new() -> Self {
         Self {
             proposed_at: None,
@@ -130,7 +130,7 @@ impl RouteRecord {
             unconfirmed: None,
             contradicting_reads: None,
             misplaced_at: None,
-            outcome_state: CallOutcomeState::NothingToRecord,
+            outcome_state: SwapOutcomeState::NothingToRecord,
             read_state: RouteReadState::NeverRight,
             last_write: None,
             stale_write_at: None,
@@ -199,7 +199,7 @@ impl RouteRecord {
         self.call = SwapCallState::Ended(now);
         self.is_throttled = matches!(outcome, SwapOutcome::Refused(CloudError::Throttled { .. }));
         if is_unknown {
-            self.outcome_state = CallOutcomeState::Unknown;
+            self.outcome_state = SwapOutcomeState::Unknown;
         } else {
             self.settle();
         }
@@ -223,22 +223,22 @@ impl RouteRecord {
 
     /// Marks the outcomes of the route's calls as ready to be recorded in the ledger. An unknown outcome stays unknown.
     pub(crate) fn settle(&mut self) {
-        if self.outcome_state == CallOutcomeState::NothingToRecord {
-            self.outcome_state = CallOutcomeState::Known;
+        if self.outcome_state == SwapOutcomeState::NothingToRecord {
+            self.outcome_state = SwapOutcomeState::Known;
         }
     }
 
     /// Clears a known outcome. Called when the ledger has recorded the outcome, or when a new call begins.
     pub(super) fn on_recorded(&mut self) {
-        if self.outcome_state == CallOutcomeState::Known {
-            self.outcome_state = CallOutcomeState::NothingToRecord;
+        if self.outcome_state == SwapOutcomeState::Known {
+            self.outcome_state = SwapOutcomeState::NothingToRecord;
         }
     }
 
     /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
     pub(super) fn on_unknown_calls_expired(&mut self) {
-        if self.outcome_state == CallOutcomeState::Unknown {
-            self.outcome_state = CallOutcomeState::NothingToRecord;
+        if self.outcome_state == SwapOutcomeState::Unknown {
+            self.outcome_state = SwapOutcomeState::NothingToRecord;
         }
     }
 
@@ -292,7 +292,7 @@ impl RouteRecord {
 }
 
 /// Queries.
-impl RouteRecord {
+impl RouteSwapRecord {
     /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
     pub(crate) fn progress(&self) -> Option<SwapProgress> {
         self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
@@ -392,7 +392,7 @@ impl RouteRecord {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.outcome_state == CallOutcomeState::Known
+        self.outcome_state == SwapOutcomeState::Known
     }
 
     pub(super) fn stale_write_at(&self) -> Option<Time> {

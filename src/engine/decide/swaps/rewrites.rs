@@ -10,10 +10,10 @@ use vipd_model::route::RouteSwap;
 use vipd_model::{EniId, RouteKey, Time};
 
 #[derive(Debug, Default)]
-pub(crate) struct RewriteBackoff(BTreeMap<RouteKey, RewriteDelay>);
+pub(crate) struct RewriteBackoff(BTreeMap<RouteKey, RouteRewriteDelay>);
 
 #[derive(Debug)]
-struct RewriteDelay {
+struct RouteRewriteDelay {
     eni: EniId,
     not_before: Time,
     wait: Duration,
@@ -26,7 +26,7 @@ impl RewriteBackoff {
         self.repeated_by(swap).is_none_or(|step| now >= step.not_before) || mutant::on(Mutant::RewriteBackoff)
     }
 
-    fn repeated_by(&self, swap: &RouteSwap) -> Option<&RewriteDelay> {
+    fn repeated_by(&self, swap: &RouteSwap) -> Option<&RouteRewriteDelay> {
         self.0.get(&swap.route).filter(|step| step.eni == swap.eni)
     }
 
@@ -56,7 +56,7 @@ impl RewriteBackoff {
         };
         self.0.insert(
             swap.route.clone(),
-            RewriteDelay { eni: swap.eni.clone(), not_before: now + wait, wait, last_sent_at: now },
+            RouteRewriteDelay { eni: swap.eni.clone(), not_before: now + wait, wait, last_sent_at: now },
         );
     }
 }

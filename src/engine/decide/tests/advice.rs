@@ -18,7 +18,7 @@ fn command(step: AdvisedCommand, force: ForceRequirement) -> MoveAdvice {
 
 /// Requests the drain of a, and returns whether the owner hands over.
 fn drains(mut w: World, is_forced: bool) -> bool {
-    let while_paused = if is_forced { PausePolicy::Move } else { PausePolicy::Refuse };
+    let while_paused = if is_forced { PausedMovePolicy::Move } else { PausedMovePolicy::Refuse };
     let what = RequestedAction::Order(OperatorOrder::Drain(name("a")));
     w.event(Event::Requested(ControlRequest {
         id: RequestId(1),
@@ -107,7 +107,7 @@ fn a_drained_member_has_to_be_undrained_first() {
     );
 
     let mut w = World::in_zones();
-    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("c")), PausedMovePolicy::Refuse);
     w.run(secs(30));
     assert_eq!(w.targets(), "aba");
     assert_eq!(
@@ -143,7 +143,7 @@ fn each_member_that_would_get_a_zones_table_is_drained() {
             way_out(&w, "rtb-2", "b", &[refuge]),
             MoveAdvice::Command(CommandAdvice { commands: steps, force: ForceRequirement::NotNeeded })
         );
-        w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
+        w.order(1, OperatorOrder::Drain(name("b")), PausedMovePolicy::Refuse);
         w.run(secs(1));
         assert_eq!(w.targets(), "aac", "the first drain takes the table to a");
     }

@@ -124,7 +124,7 @@ fn a_rebalance_ends_despite_a_stuck_table() {
     w.deny.insert(table("rtb-3"));
     reports(&mut w, "c", dead);
     w.run(secs(1));
-    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausedMovePolicy::Refuse);
     w.run(secs(2));
     assert_eq!(
         (assignees(&w), &w.answers[..]),
@@ -142,7 +142,8 @@ fn a_failure_behind_a_cut_moves_the_elastic_ip() {
     for has_failed in [false, true] {
         let mut w = group();
         let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
-        let contact = PeerContact { serves: Some(false), has_failed, ports, ..PeerContact::default() };
+        let contact =
+            PeerConnectivity { serves: Some(false), has_failed, ports, ..PeerConnectivity::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.run_with(&[C], ms(400));
         assert_eq!(assignees(&w) != "bc", has_failed);
@@ -157,7 +158,7 @@ fn a_rebalance_ends_without_a_read() {
     w.run(secs(2));
     reports(&mut w, "c", |_| {});
     w.hands.look = false;
-    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausedMovePolicy::Refuse);
     w.run(secs(3));
     assert!(assignees(&w).contains('c'));
     reports(&mut w, "c", dead);
@@ -203,7 +204,7 @@ fn a_shared_backend_failure_moves_no_elastic_ip() {
         let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
         reports(&mut w, "c", |peer| {
             has_down(peer, "app");
-            peer.contacts = [(name("b"), PeerContact { ports, ..PeerContact::default() })].into();
+            peer.contacts = [(name("b"), PeerConnectivity { ports, ..PeerConnectivity::default() })].into();
         });
         reports(&mut w, "b", |peer| {
             peer.health = Health::Unhealthy("the kernel refuses a VIP".into());
@@ -257,7 +258,7 @@ fn an_unreported_server_starts_a_turn_if_heard() {
         .into();
         w.event(Event::PortsProbed(PortProbeView { ports, ..PortProbeView::default() }));
         w.run(secs(1));
-        let contact = PeerContact { serves: is_heard.then_some(true), ..PeerContact::default() };
+        let contact = PeerConnectivity { serves: is_heard.then_some(true), ..PeerConnectivity::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.lead(2);
         w.run_with(&[C], secs(8));
@@ -275,7 +276,7 @@ fn an_exited_vipd_is_no_stalled_host() {
     {
         let mut w = group();
         let ports = ProbedPorts { open: [443].into_iter().collect(), ..ProbedPorts::default() };
-        let contact = PeerContact { ports, haproxy_answers: Some(false), ..PeerContact::default() };
+        let contact = PeerConnectivity { ports, haproxy_answers: Some(false), ..PeerConnectivity::default() };
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         reports(&mut w, "b", end);
         w.run_with(&[C], secs(3));

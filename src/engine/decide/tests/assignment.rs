@@ -6,9 +6,9 @@ use crate::decide::choice::evidence::members::DepartureKind;
 use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::choice::evidence::standing::MemberStanding::{self, *};
 use crate::decide::choice::place::assignment::{
-    AssignmentCandidates, ResourceAssignees, ResourcePool, ReturnPolicy, assign,
+    AssignmentCandidates, PoolFailbackPolicy, ResourceAssignees, ResourcePool, assign,
 };
-use crate::decide::choice::place::choose::{KeepClientsReason, MoveObstacle};
+use crate::decide::choice::place::choose::{MoveObstacle, MoveVetoReason};
 use crate::decide::choice::place::possible_assignee::PossibleAssignee;
 
 const SERVING: MemberStanding = MemberStanding::SERVING;
@@ -33,7 +33,7 @@ fn assigned(standings: &[MemberStanding], settled: &str, pools: &[(usize, &str)]
         departure: (*standing == Leaving).then_some(DepartureKind::Forced),
         drawbacks: MemberDrawbacks::NONE,
         notice: Default::default(),
-        keep_reason: (*standing == InDoubt).then_some(KeepClientsReason::FailureInDoubt),
+        keep_reason: (*standing == InDoubt).then_some(MoveVetoReason::FailureInDoubt),
         hold_left: secs(settled.contains(&name.as_str().to_uppercase()).into()),
         return_wait: settled.contains(name.as_str()).then_some(secs(0)),
         has_stalled: false,
@@ -44,7 +44,7 @@ fn assigned(standings: &[MemberStanding], settled: &str, pools: &[(usize, &str)]
     let pool = |(count, locals): &(usize, &str)| ResourcePool {
         resources: tables.by_ref().take(*count).collect(),
         local_members: letters(locals),
-        return_policy: ReturnPolicy::WhenFit,
+        return_policy: PoolFailbackPolicy::WhenFit,
     };
     let pools: Vec<ResourcePool> = pools.iter().map(pool).collect();
     let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());

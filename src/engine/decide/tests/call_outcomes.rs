@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{LedgerCommand, MoveKind, MovePhases};
+use crate::ledger::{LedgerCommand, MoveKind, MovePhaseDurations};
 use vipd_model::route::SwapOutcome;
 use vipd_model::*;
 
@@ -65,7 +65,7 @@ fn a_move_records_its_phases() {
         let us = |n: u64| Some(n * 1000);
         let (detect, elect) = if planned { (None, us(175)) } else { (us(170), us(5)) };
         let expected =
-            MovePhases { detect, elect, claim: us(3), address: us(1), route: us(30), verify: us(4) };
+            MovePhaseDurations { detect, elect, claim: us(3), address: us(1), route: us(30), verify: us(4) };
         assert_eq!(m.phases, expected);
         assert_eq!(m.total_us, us(213));
         assert!(m.in_sync && w.claim().done);
@@ -195,7 +195,7 @@ fn calm_counts_from_the_latest_unknown_call() {
 
 #[test]
 fn fenced_and_refused_calls_are_settled() {
-    for outcome in [SwapOutcome::Fenced(FencingReason::Closed), SwapOutcome::Refused(timeout())] {
+    for outcome in [SwapOutcome::Fenced(GateRefusalReason::Closed), SwapOutcome::Refused(timeout())] {
         let mut w = World::failed_over();
         w.finish(&outcome);
         w.run(secs(6));

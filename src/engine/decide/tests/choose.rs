@@ -20,11 +20,11 @@ const DENIED: Change = |offer| offer.lacks_permission = true;
 const LOSES_PART: Change = |offer| offer.drawback = TargetDrawback::LosesParts(1);
 const NOTICE: Change = |offer| offer.notice = Due;
 const JUST_FAILED: Change = |offer| offer.hold_left = secs(7);
-const HOME: Change = |offer| offer.return_target = Some(ReturnTarget { priority: 1, wait: secs(0) });
+const HOME: Change = |offer| offer.return_target = Some(FailbackTarget { priority: 1, wait: secs(0) });
 
 /// Describes the decision for the clients of `source`. b and c start as flawless offers, to which `of_b` and `of_c` are
 /// applied.
-fn decision(source: MoveSource, of_b: &[Change], of_c: &[Change]) -> String {
+fn decision(source: CurrentClientHolder, of_b: &[Change], of_c: &[Change]) -> String {
     let names = [name("b"), name("c")];
     let offer = |name, changes: &[Change]| {
         let (obstacle, drawback) = (MoveObstacle::None, TargetDrawback::None);
@@ -53,8 +53,8 @@ fn decision(source: MoveSource, of_b: &[Change], of_c: &[Change]) -> String {
     }
 }
 
-fn serving(service: ServiceGrade) -> MoveSource {
-    MoveSource::with_grade(service)
+fn serving(service: ServiceGrade) -> CurrentClientHolder {
+    CurrentClientHolder::with_grade(service)
 }
 
 #[test]
@@ -106,7 +106,8 @@ fn an_imminent_notice_lowers_the_demands() {
         (DENIED, "[Denial, Obstacle]", "[Denial, Obstacle]"),
         (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
     ] {
-        let decide = |notice| decision(MoveSource { notice, ..serving(Healthy) }, &[other], &[BARRED]);
+        let decide =
+            |notice| decision(CurrentClientHolder { notice, ..serving(Healthy) }, &[other], &[BARRED]);
         assert_eq!([decide(Due), decide(Imminent)], [when_due, when_imminent]);
     }
 }
@@ -129,13 +130,16 @@ fn clients_skip_a_member_with_a_notice() {
 
 #[test]
 fn a_notice_moves_even_kept_clients() {
-    let paused = |source| MoveSource { keep_reason: Some(KeepClientsReason::Paused), ..source };
+    let paused = |source| CurrentClientHolder { keep_reason: Some(MoveVetoReason::Paused), ..source };
     assert_eq!(decision(paused(serving(Down)), &[], &[]), "Kept(Paused)");
     assert_eq!(
         decision(paused(serving(Healthy).with_departure(DepartureKind::Forced)), &[], &[]),
         "Kept(Paused)"
     );
-    assert_eq!(decision(paused(MoveSource { notice: Due, ..serving(Healthy) }), &[], &[]), "b for Notice");
+    assert_eq!(
+        decision(paused(CurrentClientHolder { notice: Due, ..serving(Healthy) }), &[], &[]),
+        "b for Notice"
+    );
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn clients_return_only_to_a_flawless_home() {
 
 #[test]
 fn clients_wait_for_the_best_home() {
-    let best: Change = |offer| offer.return_target = Some(ReturnTarget { priority: 2, wait: secs(3) });
+    let best: Change = |offer| offer.return_target = Some(FailbackTarget { priority: 2, wait: secs(3) });
     assert_eq!(decision(serving(Healthy), &[HOME], &[best]), "c in 3s");
 }
 
@@ -167,7 +171,7 @@ fn only_served_clients_wait() {
 /// Two hosts with the same event reach its last minutes a moment apart.
 #[test]
 fn a_scheduled_event_is_not_left_for_another() {
-    let source = MoveSource { notice: Beginning, ..serving(Healthy) };
+    let source = CurrentClientHolder { notice: Beginning, ..serving(Healthy) };
     assert_eq!(decision(source, &[NOTICE], &[BARRED]), "[Notice, Obstacle]");
 }
 

@@ -11,7 +11,7 @@ use vipd_model::ServicePartState::{HostOnly, Lacking, Served, Unknown};
 use vipd_model::*;
 
 const SHOP: ServicePart = ServicePart::Port(8080);
-pub(super) const UNBOUND: ServicePartState = Lacking(PartFault::Unbound);
+pub(super) const UNBOUND: ServicePartState = Lacking(ServicePartFault::Unbound);
 
 pub(super) fn list(parts: impl IntoIterator<Item = (ServicePart, ServicePartState)>) -> DeclaredService {
     parts.into_iter().map(|(part, state)| DeclaredServicePart::new(part, state)).collect()
@@ -131,7 +131,7 @@ fn a_port_may_be_meant_for_the_host_alone() {
 #[test]
 fn a_port_that_was_served_is_lost_on_the_hosts_own_address() {
     let mut w = World::steady();
-    for state in [Served, Lacking(PartFault::BoundElsewhere)] {
+    for state in [Served, Lacking(ServicePartFault::BoundElsewhere)] {
         w.lists("b", shop(state));
         w.lists("c", shop(state));
         w.declares(if state == Served { Served } else { HostOnly });
@@ -152,16 +152,16 @@ fn the_ninth_port_is_on_the_list_but_not_probed() {
 #[test]
 fn a_drain_avoids_a_member_that_lacks_a_part() {
     for (part, lack) in [
-        (SHOP, PartFault::Unbound),
-        (ServicePart::Backend("app".into()), PartFault::Missing),
-        (ServicePart::Vip(vip()), PartFault::Unbound),
+        (SHOP, ServicePartFault::Unbound),
+        (ServicePart::Backend("app".into()), ServicePartFault::Missing),
+        (ServicePart::Vip(vip()), ServicePartFault::Unbound),
     ] {
         let mut w = World::steady();
         w.lists("b", list([(part.clone(), Lacking(lack))]));
         w.lists("c", list([(part.clone(), Served)]));
         w.ask(1, Some("b"), TransferMode::Execute);
         assert_matches!(&w.answers[..], [(_, Err(RequestRefusal::WouldServeWorse(_, why)))] if why.contains(&part.to_string()));
-        w.order(2, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+        w.order(2, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse);
         w.run(ms(100));
         assert_eq!(w.transfers(), [C], "{part}");
     }
@@ -253,7 +253,7 @@ fn an_unpublished_backend_is_lacking_and_moves_nobody() {
         BackendStates { up: app(), ..BackendStates::default() },
         BackendStates { unpublished: app(), ..BackendStates::default() },
     ] {
-        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
         w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     }
     w.run(secs(5));
@@ -275,7 +275,7 @@ fn an_incomplete_count_of_proxies_holds_no_drain() {
     for are_some_unknown in [false, true] {
         let mut w = World::steady();
         let backends = BackendStates { are_some_unknown, ..BackendStates::default() };
-        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
         w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
         w.peer("b", |peer| peer.proxies_down = Some(1));
         w.ask(1, Some("b"), TransferMode::Execute);

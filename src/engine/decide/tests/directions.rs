@@ -85,7 +85,7 @@ fn an_owner_that_cannot_serve_takes_no_connections() {
         (w.target_of_new_connections().as_deref(), w.directed_hosts()),
         (Some("a"), vec!["b".to_owned(), "c".to_owned()])
     );
-    w.order(9, OperatorOrder::Pause, PausePolicy::Refuse);
+    w.order(9, OperatorOrder::Pause, PausedMovePolicy::Refuse);
     w.apply_all();
     w.unhealthy();
     assert_eq!(w.target_of_new_connections(), None);

@@ -28,13 +28,16 @@ const DRAWBACKS: [Drawback; 6] = [
     Drawback::OnBackups,
 ];
 
-fn ports(open: &[u16], closed: &[u16]) -> PeerContact {
+fn ports(open: &[u16], closed: &[u16]) -> PeerConnectivity {
     let [open, closed] = [open, closed].map(|ports| ports.iter().copied().collect());
-    PeerContact { ports: ProbedPorts { open, closed, ..ProbedPorts::default() }, ..PeerContact::default() }
+    PeerConnectivity {
+        ports: ProbedPorts { open, closed, ..ProbedPorts::default() },
+        ..PeerConnectivity::default()
+    }
 }
 
 impl Drawback {
-    fn seen_by_probes(self) -> PeerContact {
+    fn seen_by_probes(self) -> PeerConnectivity {
         match self {
             Self::NoHaproxy => ports(&[], &[]),
             Self::ClosedPort => ports(&[], &[80, 443]),
@@ -58,7 +61,7 @@ impl Drawback {
 impl World {
     /// Gives b the drawback, and lets c probe a and b. `change` alters c's report.
     fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut PeerReport)) -> Self {
-        let reading = Some(ProxyStates::default());
+        let reading = Some(DownProxiesSummary::default());
         self.event(Event::Health(HealthSummary { proxies_down: reading, ..Health::Healthy.into() }));
         self.reports("c", |peer| {
             peer.contacts =
@@ -83,7 +86,7 @@ impl World {
         let backends = BackendStates { on_backups: own.on_backups, ..BackendStates::default() };
         w.event(Event::Health(HealthSummary {
             busy: own.is_full.then(|| "maxconn".into()),
-            proxies_down: Some(ProxyStates { count, backends, ..ProxyStates::default() }),
+            proxies_down: Some(DownProxiesSummary { count, backends, ..DownProxiesSummary::default() }),
             ..own.health.into()
         }));
         let service_ports = own.declared.unbound_ports().collect();
@@ -102,7 +105,7 @@ impl World {
         w
     }
 
-    fn witness_probes(&mut self, here: Drawback, at_b: PeerContact) {
+    fn witness_probes(&mut self, here: Drawback, at_b: PeerConnectivity) {
         self.peer("c", |peer| peer.contacts = [(name("a"), here.seen_by_probes()), (name("b"), at_b)].into());
     }
 }
@@ -116,7 +119,7 @@ fn every_move_avoids_a_drawback() {
     let causes: [fn(&mut World) -> Vec<Effect>; 6] = [
         World::unhealthy,
         |w| w.ask(1, None, TransferMode::Execute),
-        |w| w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse),
+        |w| w.order(1, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse),
         |w| w.event(Event::StopSignaled(StopScope::Daemon)),
         |w| w.event(Event::StopSignaled(StopScope::Host)),
         |w| w.event(Event::HostNotices(vec![notice(HostNoticeKind::SpotInterruption)])),
@@ -135,7 +138,7 @@ fn every_move_avoids_a_drawback() {
 fn a_drain_without_a_fit_target_needs_force() {
     for drawback in DRAWBACKS {
         let mut w = World::steady().with_drawback(drawback, dead);
-        w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+        w.order(1, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse);
         w.ask(2, Some("b"), TransferMode::Execute);
         let answers = &w.answers[..];
         let [(_, Err(RequestRefusal::NoFitMember(why))), (_, Err(RequestRefusal::WouldServeWorse(..)))] =
@@ -144,7 +147,7 @@ fn a_drain_without_a_fit_target_needs_force() {
             panic!("{answers:?}")
         };
         assert!(why.starts_with("b would serve the clients worse"), "{why}");
-        w.order(3, OperatorOrder::Drain(name("a")), PausePolicy::Move);
+        w.order(3, OperatorOrder::Drain(name("a")), PausedMovePolicy::Move);
         w.run(ms(100));
         assert_eq!(w.transfers(), [B], "{drawback:?}");
     }
@@ -185,7 +188,7 @@ fn a_shared_drawback_does_not_count() {
 fn backups_count_only_against_real_servers() {
     let mut w = World::steady().with_drawback(Drawback::OnBackups, |_| {});
     let backends = BackendStates { on_backups: ["db".to_owned()].into(), ..BackendStates::default() };
-    let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+    let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
     w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     w.run(secs(20));
     assert_eq!(w.transfers(), [], "no client leaves for a drawback");
@@ -197,7 +200,7 @@ fn backups_count_only_against_real_servers() {
 #[test]
 fn a_planned_move_prefers_the_most_similar_member() {
     let mut w = World::steady();
-    let one_down = Some(ProxyStates { count: 1, ..ProxyStates::default() });
+    let one_down = Some(DownProxiesSummary { count: 1, ..DownProxiesSummary::default() });
     w.event(Event::Health(HealthSummary { proxies_down: one_down, ..Health::Healthy.into() }));
     w.peer("b", |peer| peer.proxies_down = Some(0));
     w.peer("c", |peer| peer.proxies_down = Some(1));

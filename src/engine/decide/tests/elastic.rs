@@ -123,7 +123,7 @@ fn a_handover_waits_for_a_slow_association() {
 #[test]
 fn unreadable_elastic_ips_make_a_member_unhealthy() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own_allocation()]);
-    w.cloud.elastic_ip_error = Some(vipd_model::route::ErrorExplanation::of_text("denied"));
+    w.cloud.elastic_ip_error = Some(vipd_model::route::CloudErrorExplanation::of_text("denied"));
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.run(secs(21));
     assert!(w.engine.effective_health().is_unhealthy() && w.engine.serves_some_clients());
@@ -341,7 +341,7 @@ fn a_follower_remembers_a_silence_that_the_leader_has_seen() {
     let mut w = assigned_by_c(&["b"], &Health::Healthy);
     w.follow(1, Some(C));
     b_answers(&mut w, false);
-    let missed = PeerContact { is_missed: true, ..PeerContact::default() };
+    let missed = PeerConnectivity { is_missed: true, ..PeerConnectivity::default() };
     w.now = w.now + ms(10);
     w.peer("c", |peer| peer.contacts = [(name("b"), missed)].into());
     w.run(ms(1_500));
@@ -521,7 +521,7 @@ fn b_stalls(w: &mut World) {
 #[test]
 fn one_answered_probe_keeps_the_elastic_ip() {
     let mut w = served_by_b(|peer| peer.is_reachable = false);
-    let answered = PeerContact { haproxy_answers: Some(true), ..PeerContact::default() };
+    let answered = PeerConnectivity { haproxy_answers: Some(true), ..PeerConnectivity::default() };
     w.peer("c", |peer| peer.contacts = [(name("b"), answered)].into());
     b_stalls(&mut w);
     w.run(secs(5));
@@ -545,7 +545,7 @@ fn a_waking_host_does_not_reverse_an_association() {
 fn a_drained_owner_prefers_the_elastic_ips_server() {
     let mut w = served_by_b(|_| {});
     w.raft(|view| view.nodes.get_mut(&C).expect("a member").priority = 1_000);
-    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }
@@ -555,7 +555,8 @@ fn haproxy_is_probed_only_if_nobody_hears_vipd() {
     let mut w = served_by_b(|_| {});
     assert_eq!(w.engine.probe_plan().unattended, [].into());
     w.peer("c", |peer| {
-        peer.contacts = [(name("b"), PeerContact { serves: Some(true), ..PeerContact::default() })].into()
+        peer.contacts =
+            [(name("b"), PeerConnectivity { serves: Some(true), ..PeerConnectivity::default() })].into()
     });
     b_reports(&mut w, |peer| peer.is_reachable = false);
     w.run(secs(1));
@@ -607,7 +608,7 @@ fn refusals_do_not_reassign_a_served_elastic_ip() {
 
 #[test]
 fn the_leadership_returns_to_the_elastic_ips_server() {
-    let mut w = served_by_b(|peer| peer.port_finding = Some(PortFinding::Unconfirmed));
+    let mut w = served_by_b(|peer| peer.port_finding = Some(UnreachablePortFinding::Unconfirmed));
     w.run(w.engine.settings.reloadable.min_hold - secs(1));
     assert_eq!(w.transfers(), []);
     w.run(secs(2));
@@ -640,7 +641,7 @@ fn lost_ec2_access_matters_only_for_wrong_routes() {
 fn a_rebalance_brings_the_elastic_ip_to_the_owner() {
     let mut w = served_by_b(|peer| peer.is_quarantined = true);
     assert_eq!(w.associations(), 0);
-    w.request(1, RequestedAction::Rebalance, PausePolicy::Refuse);
+    w.request(1, RequestedAction::Rebalance, PausedMovePolicy::Refuse);
     w.run(ms(100));
     assert_eq!((w.associations(), &w.answers[..]), (1, &[(RequestId(1), Ok(ControlResponse::Applied))][..]));
 }

@@ -37,12 +37,12 @@ impl World {
             BackendCounters { requests: turned_away, turned_away, ..BackendCounters::default() },
         )];
         let proxies_down =
-            Some(ProxyStates { backends, counters: counters.into(), ..ProxyStates::default() });
+            Some(DownProxiesSummary { backends, counters: counters.into(), ..DownProxiesSummary::default() });
         self.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     }
 
     fn app_is_empty_on(&mut self, who: &str) {
-        let empty = DeclaredServicePart::new(app(), ServicePartState::Lacking(PartFault::Empty));
+        let empty = DeclaredServicePart::new(app(), ServicePartState::Lacking(ServicePartFault::Empty));
         self.peer(who, |peer| {
             peer.declared =
                 [DeclaredServicePart { has_servers: Some(false), ..empty.clone() }].into_iter().collect()
@@ -113,7 +113,7 @@ fn only_known_servers_make_an_empty_backend_lacking() {
 #[test]
 fn servers_on_a_drained_member_move_nobody_to_an_older_one() {
     let mut w = World::with_empty_app(None, Some(true));
-    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("c")), PausedMovePolicy::Refuse);
     w.run(ms(100));
     w.shows_app(false, 8);
     w.run(secs(5));
@@ -142,7 +142,7 @@ fn an_old_rejection_moves_nobody() {
 }
 
 /// The local `app` has just turned a client away. Both required backends work on b.
-fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxyStates)) -> World {
+fn emptied_beside_an_elastic_ip(change: impl Fn(&mut DownProxiesSummary)) -> World {
     let mut w = World::with(|setup| setup.elastic_ips = vec![table("eipalloc-1")]);
     w.event(Event::PrivateIps(Ok(vec![[10, 0, 1, 11].into()])));
     w.checks_every(&[("db", 2)]);
@@ -156,15 +156,15 @@ fn emptied_beside_an_elastic_ip(change: impl Fn(&mut ProxyStates)) -> World {
     w
 }
 
-fn fail_db(down: &mut ProxyStates) {
+fn fail_db(down: &mut DownProxiesSummary) {
     down.backends.down.extend(down.backends.up.take("db"));
 }
 
 #[test]
 fn an_empty_backend_waits_for_the_templates_beside_an_elastic_ip() {
     let idle_backend_is_down =
-        |down: &mut ProxyStates| (down.is_total, down.backends.has_server) = (true, Some(false));
-    for change in [|_: &mut ProxyStates| {}, idle_backend_is_down] {
+        |down: &mut DownProxiesSummary| (down.is_total, down.backends.has_server) = (true, Some(false));
+    for change in [|_: &mut DownProxiesSummary| {}, idle_backend_is_down] {
         let mut w = emptied_beside_an_elastic_ip(change);
         w.run(ms(29_900));
         assert_eq!(w.engine.effective_health(), Health::Healthy);
@@ -206,8 +206,8 @@ fn a_gap_restarts_the_wait_if_long_or_on_a_standby() {
 
 #[test]
 fn a_failure_beside_an_empty_backend_has_its_own_wait() {
-    let disable_frontends = |down: &mut ProxyStates| down.is_total = true;
-    let lose_the_last_backend_in_use = |down: &mut ProxyStates| {
+    let disable_frontends = |down: &mut DownProxiesSummary| down.is_total = true;
+    let lose_the_last_backend_in_use = |down: &mut DownProxiesSummary| {
         (down.is_total, down.backends.has_server) = (true, Some(false));
         down.counters.insert(
             "blog".into(),

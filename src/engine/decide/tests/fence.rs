@@ -105,9 +105,9 @@ fn a_swap_continues_under_a_renewed_permit() {
     assert!(gate.check(&first, w.now).is_err(), "closed at first");
     gate.set(w.gate);
     assert_eq!(gate.check(&first, w.now), Ok(()));
-    assert_eq!(gate.check(&first, renewed.deadline()), Err(FencingReason::LeaseOver));
+    assert_eq!(gate.check(&first, renewed.deadline()), Err(GateRefusalReason::LeaseOver));
     let other = Permit::for_tests(Term(2), Epoch(9), Time::MAX);
-    assert_eq!(gate.check(&other, w.now), Err(FencingReason::Superseded));
+    assert_eq!(gate.check(&other, w.now), Err(GateRefusalReason::Superseded));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn fault_24_a_suspension_closes_the_gate() {
     let slept = w.now + secs(30);
     assert_eq!(held.check(&open, w.now), Ok(()));
     // The thread that sends the request body wakes first, before the engine has stepped.
-    assert_eq!(held.check(&open, slept), Err(FencingReason::LeaseOver));
+    assert_eq!(held.check(&open, slept), Err(GateRefusalReason::LeaseOver));
     w.now = slept;
     let effects = w.tick();
     assert_eq!(effects.first(), Some(&Effect::Gate(None)));

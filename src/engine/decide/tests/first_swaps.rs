@@ -2,7 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::route::{CloudError, SwapAction, SwapOutcome};
+use vipd_model::route::{CloudError, RouteSwapAction, SwapOutcome};
 use vipd_model::*;
 
 #[test]
@@ -120,8 +120,8 @@ fn a_missing_route_is_created_if_allowed() {
         w.put_addresses();
         w.air.first().expect("a swap").0.action
     };
-    assert_eq!(first(true), SwapAction::Create);
-    assert_eq!(first(false), SwapAction::Replace, "EC2 will say what is wrong");
+    assert_eq!(first(true), RouteSwapAction::Create);
+    assert_eq!(first(false), RouteSwapAction::Replace, "EC2 will say what is wrong");
 }
 
 /// The route was created or deleted after the last read.
@@ -173,7 +173,7 @@ fn a_fenced_swap_is_retried() {
     let mut w = World::failed_over();
     let before = w.gate;
     w.jump(ms(300));
-    w.finish(&SwapOutcome::Fenced(FencingReason::LeaseOver));
+    w.finish(&SwapOutcome::Fenced(GateRefusalReason::LeaseOver));
     assert_eq!(w.engine.route_error(&route("rtb-1")).expect("an error").reason, "the lease has expired");
     w.forget();
     w.run(secs(3));

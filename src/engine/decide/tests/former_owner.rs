@@ -154,7 +154,7 @@ fn a_move_predicts_connection_resets() {
         assert_eq!(w.engine.why_move_resets_connections(&name("b")).as_deref(), Some(why));
     }
     let mut w = owner();
-    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse);
     w.apply_all();
     assert_eq!(w.engine.why_move_resets_connections(&name("b")), None, "a drained owner keeps them");
 }
@@ -189,13 +189,16 @@ fn a_returning_owner_takes_no_connection_during_a_removal() {
 #[test]
 fn the_address_stays_until_connections_end() {
     let mut w = World::former_owner();
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Count);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Count);
     w.run_by(secs(300), ms(100));
     assert_eq!(w.reported_connections(), Some(5));
     w.relay_counts(0);
     w.run(ms(50));
     assert!(w.present.is_empty());
-    assert_eq!((w.reported_connections(), w.relay_plan().socket_action), (Some(0), SocketAction::Ignore));
+    assert_eq!(
+        (w.reported_connections(), w.relay_plan().socket_action),
+        (Some(0), ClientSocketAction::Ignore)
+    );
 }
 
 #[test]
@@ -233,7 +236,10 @@ fn connections_outlast_a_brief_stall() {
     for _ in 0..3 {
         w.haproxy_freezes();
         w.run(ms(1_400));
-        assert_eq!((w.reported_connections(), w.relay_plan().socket_action), (Some(5), SocketAction::Count));
+        assert_eq!(
+            (w.reported_connections(), w.relay_plan().socket_action),
+            (Some(5), ClientSocketAction::Count)
+        );
         w.event(Event::Health(Health::Healthy.into()));
         w.run(ms(100));
     }
@@ -259,9 +265,9 @@ fn a_frozen_haproxys_connections_are_closed() {
     w.claimed_by("b", 3, &[]);
     w.relay_counts(5);
     w.run(secs(2));
-    assert_eq!((w.relay_plan().socket_action, w.present.len()), (SocketAction::Close, 1));
+    assert_eq!((w.relay_plan().socket_action, w.present.len()), (ClientSocketAction::Close, 1));
     w.relay_counts(0);
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Ignore);
 }
 
 #[test]
@@ -278,9 +284,9 @@ fn a_brief_freeze_keeps_the_address() {
 fn closing_connections_ends_after_the_limit() {
     let mut w = World::former_owner();
     w.run(LIMIT);
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Close);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Close);
     w.run(secs(120));
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Ignore);
 }
 
 #[test]
@@ -288,7 +294,7 @@ fn a_plain_follower_closes_no_connection() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);
     w.claimed_by("b", 1, &[]);
     w.relay_counts(5);
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Ignore);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Ignore);
 }
 
 #[test]
@@ -337,7 +343,7 @@ fn the_limit_removes_the_address_despite_connections() {
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(4), ms(100));
     assert!(w.present.is_empty());
-    assert_eq!(w.relay_plan().socket_action, SocketAction::Close);
+    assert_eq!(w.relay_plan().socket_action, ClientSocketAction::Close);
 }
 
 /// The ledger keeps only the last 256 moves, so this member's own move drops out of it.

@@ -96,7 +96,7 @@ fn a_near_notice_prevents_a_failback() {
 fn an_unconfirmed_port_blocks_no_notice() {
     let mut w = World::steady();
     for member in ["b", "c"] {
-        w.peer(member, |peer| peer.port_finding = Some(PortFinding::Unconfirmed));
+        w.peer(member, |peer| peer.port_finding = Some(UnreachablePortFinding::Unconfirmed));
     }
     w.gets_notice(notice(Termination));
     assert_eq!(w.transfers(), [B]);

@@ -57,7 +57,7 @@ fn each_problem_takes_a_member_out_of_service() {
         let up = ["app".to_owned()];
         let unchecked = if is_unchecked { up.clone().into() } else { Default::default() };
         let backends = BackendStates { up: up.into(), unchecked, ..BackendStates::default() };
-        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
         w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     };
     w.assert_out_of_service_while(
@@ -157,7 +157,7 @@ fn brief_throttling_leaves_a_member_in_service() {
 impl World {
     /// Shows a reading of HAProxy's process `id`, and returns true if the member is then in service.
     fn reads_process(&mut self, id: u32, backends: BackendStates) -> bool {
-        let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+        let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
         self.event(Event::Health(HealthSummary {
             proxies_down,
             process: Some(id),

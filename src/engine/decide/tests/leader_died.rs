@@ -1,7 +1,7 @@
 //! The leader's process has exited: who asks for votes, and when.
 
 use super::world::*;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::*;
 use vipd_model::*;
 
@@ -89,7 +89,7 @@ fn one_that_lags_behind_asks_too_and_not_at_the_same_time() {
     let mut w = follower(|s| s.members[2].priority = 200);
     w.raft(|v| v.last_index = 1_000);
     assert!(matches!(
-        w.engine.facts().refusal(&name("c"), &SuccessorFilter::AnyEligible),
+        w.engine.facts().refusal(&name("c"), &HandoverPurpose::AnyEligible),
         Some(RequestRefusal::Lagging(..))
     ));
     assert_eq!(asks(&mut w), Some(8));

@@ -11,7 +11,7 @@ use vipd_model::*;
 const D: Incarnation = Incarnation(4);
 
 fn request_change(w: &mut World, id: u64, what: MembershipRequest) -> Vec<Effect> {
-    w.request(id, RequestedAction::Members(what), PausePolicy::Refuse)
+    w.request(id, RequestedAction::Members(what), PausedMovePolicy::Refuse)
 }
 
 fn answer(w: &World, id: u64) -> Option<&Result<ControlResponse, RequestRefusal>> {
@@ -127,7 +127,7 @@ fn fault_49_an_owner_without_successor_is_not_removed() {
     request_change(&mut w, 1, MembershipRequest::Remove(name("a")));
     assert_matches!(answer(&w, 1), Some(Err(RequestRefusal::NoEligibleMember(_))));
     let mut w = World::steady();
-    let (pause, force) = (OperatorOrder::Pause, PausePolicy::Move);
+    let (pause, force) = (OperatorOrder::Pause, PausedMovePolicy::Move);
     w.order(1, pause, force);
     w.apply_all();
     request_change(&mut w, 2, MembershipRequest::Remove(name("a")));
@@ -430,7 +430,7 @@ fn the_membership_follows_a_members_own_file() {
 #[test]
 fn removing_a_member_clears_its_drain() {
     let mut w = World::steady();
-    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("c")), PausedMovePolicy::Refuse);
     w.apply_all();
     w.run(secs(2));
     assert!(w.ledger.drained.contains(&name("c")));

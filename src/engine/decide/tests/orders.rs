@@ -16,7 +16,7 @@ fn answer(w: &World) -> &Result<ControlResponse, RequestRefusal> {
 /// Gives an order without `--force`, and applies the resulting log entries.
 fn give_order(w: &mut World, what: OperatorOrder) {
     let id = 100 + w.answers.len() as u64;
-    w.order(id, what, PausePolicy::Refuse);
+    w.order(id, what, PausedMovePolicy::Refuse);
     w.apply_all();
 }
 
@@ -39,7 +39,7 @@ fn an_order_is_answered_once_committed() {
     w.apply(Term(2), &LedgerCommand::Pause { at: WallMs(1) });
     let mut ids = 1..;
     for (i, (what, command)) in cases.into_iter().enumerate() {
-        let effects = w.order(ids.next().expect("an id"), what, PausePolicy::Refuse);
+        let effects = w.order(ids.next().expect("an id"), what, PausedMovePolicy::Refuse);
         if i == 1 {
             assert!(proposed(&effects).is_empty(), "the order is already in force");
         } else {
@@ -56,7 +56,7 @@ fn an_order_is_answered_once_committed() {
 fn a_refused_order_is_retried_until_its_deadline() {
     let mut w = World::steady();
     w.hands.apply = false;
-    w.order(1, drain("b"), PausePolicy::Refuse);
+    w.order(1, drain("b"), PausedMovePolicy::Refuse);
     w.refuse();
     w.run(ms(20));
     assert_eq!(w.log.len(), 2);
@@ -83,7 +83,7 @@ fn a_refused_order_changes_nothing() {
         (World::steady(), OperatorOrder::Undrain(name("x")), RequestRefusal::UnknownMember(name("x"))),
     ];
     for (mut w, what, refusal) in cases {
-        w.order(1, what, PausePolicy::Refuse);
+        w.order(1, what, PausedMovePolicy::Refuse);
         assert_eq!(answer(&w), &Err(refusal.clone()));
         assert!(w.log.is_empty() && refusal.is_precondition() && !refusal.remedy().is_empty(), "{refusal}");
     }
@@ -92,7 +92,7 @@ fn a_refused_order_changes_nothing() {
 #[test]
 fn a_deposed_leader_refuses_pending_orders() {
     let mut w = World::steady();
-    w.order(1, OperatorOrder::Pause, PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Pause, PausedMovePolicy::Refuse);
     w.follow(3, Some(B));
     assert_eq!(answer(&w), &Err(RequestRefusal::NotLeader));
 }
@@ -101,10 +101,10 @@ fn a_deposed_leader_refuses_pending_orders() {
 fn pending_orders_are_bounded() {
     let mut w = World::steady();
     for id in 1..=16 {
-        w.order(id, OperatorOrder::Pause, PausePolicy::Refuse);
+        w.order(id, OperatorOrder::Pause, PausedMovePolicy::Refuse);
     }
     assert!(w.answers.is_empty());
-    w.order(17, OperatorOrder::Pause, PausePolicy::Refuse);
+    w.order(17, OperatorOrder::Pause, PausedMovePolicy::Refuse);
     assert_eq!(answer(&w), &Err(RequestRefusal::TooManyOrders(16)));
     w.apply_all();
     assert_eq!(w.answers.iter().filter(|(_, a)| *a == Ok(ControlResponse::Applied)).count(), 16);
@@ -113,7 +113,7 @@ fn pending_orders_are_bounded() {
 #[test]
 fn draining_the_owner_causes_a_handover() {
     let mut w = World::steady();
-    w.order(1, drain("a"), PausePolicy::Refuse);
+    w.order(1, drain("a"), PausedMovePolicy::Refuse);
     assert!(w.open(), "nothing moves before the ledger has it");
     w.apply_next();
     assert!(!w.open() && w.engine.is_handing_over());
@@ -147,7 +147,7 @@ fn the_last_eligible_member_is_not_drained() {
 fn a_drain_outlasts_a_failed_target() {
     let mut w = World::steady();
     w.peer("c", |p| p.is_reachable = false);
-    w.order(1, drain("a"), PausePolicy::Refuse);
+    w.order(1, drain("a"), PausedMovePolicy::Refuse);
     w.peer("b", |p| p.is_reachable = false);
     w.apply_all();
     let why = "no other member can become the owner: b does not answer; c does not answer";
@@ -164,11 +164,11 @@ fn a_drain_outlasts_a_failed_target() {
 #[test]
 fn fault_55_two_drains_cause_one_move() {
     let mut w = World::steady();
-    w.order(1, drain("a"), PausePolicy::Refuse);
-    w.order(2, drain("a"), PausePolicy::Refuse);
+    w.order(1, drain("a"), PausedMovePolicy::Refuse);
+    w.order(2, drain("a"), PausedMovePolicy::Refuse);
     w.apply_all();
     assert_eq!(w.answers, [(RequestId(2), Err(RequestRefusal::MoveInProgress(name("b"))))]);
-    w.order(3, drain("a"), PausePolicy::Refuse);
+    w.order(3, drain("a"), PausedMovePolicy::Refuse);
     assert_eq!(answer(&w), &Err(RequestRefusal::MoveInProgress(name("b"))), "after the trigger too");
     assert_eq!(w.transfers(), [B]);
 }
@@ -233,7 +233,7 @@ fn the_last_claim_stands_while_all_are_drained() {
     assert_eq!(answer(&w), &Err(RequestRefusal::NoEligibleMember(why)));
     // A leader accepts orders even without a claim.
     w.hands.apply = true;
-    w.order(2, OperatorOrder::Undrain(name("c")), PausePolicy::Refuse);
+    w.order(2, OperatorOrder::Undrain(name("c")), PausedMovePolicy::Refuse);
     w.run(ms(50));
     assert_eq!(answer(&w), &Ok(ControlResponse::Applied));
     assert_eq!(w.transfers(), [C]);
@@ -249,14 +249,14 @@ fn a_pause_blocks_automatic_and_requested_moves() {
         w.ask(id, what, TransferMode::Execute);
         assert_eq!(answer(&w), &Err(RequestRefusal::Paused));
     }
-    w.order(3, drain("a"), PausePolicy::Refuse);
+    w.order(3, drain("a"), PausedMovePolicy::Refuse);
     assert_eq!(answer(&w), &Err(RequestRefusal::Paused));
     assert!(w.ledger.drained.is_empty() && w.open());
-    w.order(4, drain("c"), PausePolicy::Refuse);
+    w.order(4, drain("c"), PausedMovePolicy::Refuse);
     w.apply_all();
     assert_eq!(answer(&w), &Ok(ControlResponse::Applied), "nothing has to move");
 
-    w.order(5, OperatorOrder::Resume, PausePolicy::Refuse);
+    w.order(5, OperatorOrder::Resume, PausedMovePolicy::Refuse);
     w.run(ms(50));
     assert_eq!(w.transfers(), [B], "the delayed handover follows the resume");
 }
@@ -271,12 +271,12 @@ fn force_overrides_a_pause() {
         mode: TransferMode::Execute,
         initiator: MoveInitiator::Member,
     };
-    w.request(1, what, PausePolicy::Move);
+    w.request(1, what, PausedMovePolicy::Move);
     w.apply_all();
     assert_eq!(w.transfers(), [C]);
 
     let mut w = paused();
-    w.order(1, drain("a"), PausePolicy::Move);
+    w.order(1, drain("a"), PausedMovePolicy::Move);
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
 }

@@ -3,7 +3,7 @@
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::SwitchoverCause;
-use vipd_model::route::{CloudError, RouteSwap, SwapAction, SwapOutcome};
+use vipd_model::route::{CloudError, RouteSwap, RouteSwapAction, SwapOutcome};
 use vipd_model::*;
 
 fn dry_runs(w: &World) -> Vec<(Time, RouteSwap)> {
@@ -45,7 +45,10 @@ fn dry_runs_check_one_table_a_minute() {
     assert!((4..=5).contains(&all.len()), "{all:?}");
     assert!(all.array_windows().all(|[first, next]| next.0.since(first.0) >= secs(60)), "{all:?}");
     assert!(all.array_windows().all(|[first, next]| first.1.route.id() != next.1.route.id()), "{all:?}");
-    assert!(all.iter().all(|(_, s)| s.action == SwapAction::Replace && s.eni == eni("eni-a")), "{all:?}");
+    assert!(
+        all.iter().all(|(_, s)| s.action == RouteSwapAction::Replace && s.eni == eni("eni-a")),
+        "{all:?}"
+    );
     assert!(w.engine.permissions().values().all(|r| r.denial.is_none()) && w.engine.permissions().len() == 2);
 }
 
@@ -102,7 +105,7 @@ fn a_missing_routes_dry_run_uses_create() {
     }
     // Wait for the second DryRun, because the first may precede the read that shows the routes missing.
     w.run_by(secs(75), ms(100));
-    assert_eq!(dry_runs(&w).pop().map(|(_, s)| s.action), Some(SwapAction::Create));
+    assert_eq!(dry_runs(&w).pop().map(|(_, s)| s.action), Some(RouteSwapAction::Create));
 }
 
 /// The owner stays until a route needs the permission.
@@ -174,7 +177,7 @@ fn force_overrides_a_denial_of_every_table() {
         mode: TransferMode::Execute,
         initiator: MoveInitiator::Operator,
     };
-    w.request(1, transfer, PausePolicy::Move);
+    w.request(1, transfer, PausedMovePolicy::Move);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B]);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::{LedgerCommand, MovePhases};
+use crate::ledger::{LedgerCommand, MovePhaseDurations};
 use vipd_model::route::{ObservedRoutes, SwapOutcome};
 use vipd_model::*;
 
@@ -133,7 +133,7 @@ impl Chaos {
         let dice = &mut self.dice;
         let (failback, min_hold) = (self.w.settings.reloadable.failback, self.w.settings.reloadable.min_hold);
         let all = ["rtb-1", "rtb-2", "rtb-3"].map(table);
-        let tunable = ReloadableSettings {
+        let reloadable = ReloadableSettings {
             routing: RoutingMode::Single,
             table_zones: Default::default(),
             own_description: self.w.settings.reloadable.own_description.clone(),
@@ -148,7 +148,7 @@ impl Chaos {
             required_backends: Default::default(),
             shutdown_wait: self.w.settings.reloadable.shutdown_wait,
         };
-        self.w.event(Event::ConfigReloaded(tunable));
+        self.w.event(Event::ConfigReloaded(reloadable));
     }
 
     fn change_raft_view(&mut self) {
@@ -224,7 +224,7 @@ impl Chaos {
             let claim = self.w.ledger.claim.clone().expect("a claim");
             let moved = LedgerCommand::Moved {
                 epoch: claim.epoch,
-                phases: MovePhases::default(),
+                phases: MovePhaseDurations::default(),
                 total_us: 1,
                 in_sync: self.dice.one_in(2),
                 request_ids: vec![],
@@ -300,14 +300,14 @@ impl Chaos {
             _ => MembershipRequest::Replace { old: who, new },
         };
         self.requests += 1;
-        let while_paused = self.dice.pick(&[PausePolicy::Refuse, PausePolicy::Move]);
+        let while_paused = self.dice.pick(&[PausedMovePolicy::Refuse, PausedMovePolicy::Move]);
         let deadline = self.w.now + ms(self.dice.below(3000));
         let (id, what) = (RequestId(self.requests), RequestedAction::Members(what));
         self.w.event(Event::Requested(ControlRequest {
             id,
             action: what,
             pause_policy: while_paused,
-            is_forced: while_paused == PausePolicy::Move,
+            is_forced: while_paused == PausedMovePolicy::Move,
             deadline,
         }));
     }
@@ -381,7 +381,7 @@ impl Chaos {
         }
         let outcome = match self.dice.below(6) {
             0 => SwapOutcome::Refused(timeout()),
-            1 => SwapOutcome::Fenced(FencingReason::Closed),
+            1 => SwapOutcome::Fenced(GateRefusalReason::Closed),
             2 => SwapOutcome::Unknown(timeout()),
             _ => done(),
         };
@@ -410,7 +410,7 @@ impl Chaos {
             6 => OperatorOrder::Pause,
             _ => OperatorOrder::Resume,
         };
-        let while_paused = self.dice.pick(&[PausePolicy::Refuse, PausePolicy::Move]);
+        let while_paused = self.dice.pick(&[PausedMovePolicy::Refuse, PausedMovePolicy::Move]);
         self.w.order(self.requests, what, while_paused);
     }
 

@@ -60,7 +60,7 @@ fn a_handover_names_what_speaks_against_the_other_member() {
 fn a_tie_names_the_priority() {
     let mut w = World::steady_with(|setup| setup.members[2].priority = 200);
     w.forget();
-    w.order(1, OperatorOrder::Drain(name("a")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("a")), PausedMovePolicy::Refuse);
     w.apply_next();
     assert_eq!(journal(&w), ["c | a is drained | b is acceptable too, but it has a lower priority"]);
 }

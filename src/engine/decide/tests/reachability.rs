@@ -12,17 +12,17 @@ fn set(ports: &[u16]) -> PortSet {
 }
 
 /// Returns the result of probing both ports of a member. All are open except `closed`.
-fn with_closed(closed: &[u16]) -> PeerContact {
+fn with_closed(closed: &[u16]) -> PeerConnectivity {
     let open = BOTH.iter().copied().filter(|port| !closed.contains(port)).collect();
-    PeerContact {
+    PeerConnectivity {
         ports: ProbedPorts { open, closed: set(closed), ..ProbedPorts::default() },
-        ..PeerContact::default()
+        ..PeerConnectivity::default()
     }
 }
 
 impl World {
     /// Delivers a report from `observer` with its probes of this member (`here`) and of the third member (`there`).
-    fn observes(&mut self, observer: &str, here: PeerContact, there: PeerContact) {
+    fn observes(&mut self, observer: &str, here: PeerConnectivity, there: PeerConnectivity) {
         let third = if observer == "b" { "c" } else { "b" };
         self.peer(observer, |peer| peer.contacts = [(name("a"), here), (name(third), there)].into());
     }
@@ -41,7 +41,7 @@ impl World {
         }));
     }
 
-    fn verdict_after_the_limit(&mut self) -> Option<PortFinding> {
+    fn verdict_after_the_limit(&mut self) -> Option<UnreachablePortFinding> {
         self.run(ms(2_600));
         self.engine.closed_port().map(|(_, verdict)| verdict)
     }
@@ -55,7 +55,7 @@ impl World {
 
 #[test]
 fn the_verdict_follows_probes_and_handshakes() {
-    use PortFinding::*;
+    use UnreachablePortFinding::*;
     // Each case has the ports that are closed here, those closed on the other members, and those with handshakes here.
     let cases: [([&[u16]; 3], _); 8] = [
         ([&[], BOTH, &[]], None),
@@ -81,7 +81,7 @@ fn one_open_port_serves_some_clients() {
     for (closed, serves_some) in [(&[443][..], true), (BOTH, false)] {
         let mut w = World::with_ports(|_| {});
         w.both_observe(closed, &[]);
-        assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+        assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
         assert_eq!(w.engine.serves_some_clients(), serves_some);
     }
 }
@@ -90,7 +90,7 @@ fn one_open_port_serves_some_clients() {
 fn one_observer_moves_nothing() {
     // The other observer reaches the port, or sends no probes.
     for (other, expected) in
-        [(with_closed(&[]), None), (PeerContact::default(), Some(PortFinding::Unconfirmed))]
+        [(with_closed(&[]), None), (PeerConnectivity::default(), Some(UnreachablePortFinding::Unconfirmed))]
     {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));
@@ -104,11 +104,11 @@ fn maxconn_or_the_policy_keeps_the_clients() {
     let mut w = World::with_ports(|_| {});
     w.event(Event::Health(HealthSummary { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unconfirmed));
 
     let mut w = World::with_ports(|setup| setup.reloadable.on_unreachable = UnreachablePortPolicy::Report);
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Reported));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Reported));
     assert!(!w.engine.effective_health().is_unhealthy());
 }
 
@@ -124,11 +124,11 @@ fn probes_can_be_switched_off() {
 fn the_verdict_outlasts_restarted_observers() {
     let mut w = World::with_ports(|_| {});
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
     for observer in ["b", "c"] {
-        w.observes(observer, PeerContact::default(), with_closed(&[]));
+        w.observes(observer, PeerConnectivity::default(), with_closed(&[]));
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
     w.observes("b", with_closed(&[]), with_closed(&[]));
     assert_eq!(w.engine.closed_port(), None);
 }
@@ -140,15 +140,15 @@ fn a_port_opening_host_by_host_moves_nothing() {
     w.run(secs(10));
     w.both_observe(BOTH, &[]);
     w.run(secs(2));
-    assert_eq!(w.engine.closed_port(), Some((80, PortFinding::Unconfirmed)));
+    assert_eq!(w.engine.closed_port(), Some((80, UnreachablePortFinding::Unconfirmed)));
 }
 
 #[test]
 fn a_port_unanswered_elsewhere_confirms_nothing() {
     let mut w = World::with_ports(|_| {});
-    let only_80 = PeerContact {
+    let only_80 = PeerConnectivity {
         ports: ProbedPorts { open: set(&[80]), ..ProbedPorts::default() },
-        ..PeerContact::default()
+        ..PeerConnectivity::default()
     };
     for (observer, third) in [("b", "c"), ("c", "b")] {
         w.peer(observer, |peer| {
@@ -156,14 +156,16 @@ fn a_port_unanswered_elsewhere_confirms_nothing() {
             peer.service_ports = BOTH.iter().map(|port| ([10, 0, 2, 10], *port).into()).collect();
         });
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unconfirmed));
 }
 
 #[test]
 fn a_witness_is_the_second_observer() {
-    for (closed_at_b, expected) in [(&[][..], PortFinding::Unreachable), (BOTH, PortFinding::Unconfirmed)] {
+    for (closed_at_b, expected) in
+        [(&[][..], UnreachablePortFinding::Unreachable), (BOTH, UnreachablePortFinding::Unconfirmed)]
+    {
         let mut w = World::with_ports(|setup| setup.members[2].witness = true);
-        w.observes("b", with_closed(BOTH), PeerContact::default());
+        w.observes("b", with_closed(BOTH), PeerConnectivity::default());
         w.observes("c", with_closed(BOTH), with_closed(closed_at_b));
         assert_eq!(w.verdict_after_the_limit(), Some(expected));
     }
@@ -172,14 +174,14 @@ fn a_witness_is_the_second_observer() {
 #[test]
 fn a_port_unanswered_only_here_is_unreachable() {
     let mut w = World::with_ports(|_| {});
-    let never = PeerContact {
+    let never = PeerConnectivity {
         ports: ProbedPorts { unanswered: set(BOTH), ..ProbedPorts::default() },
-        ..PeerContact::default()
+        ..PeerConnectivity::default()
     };
     for observer in ["b", "c"] {
         w.observes(observer, never, with_closed(&[]));
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
 }
 
 #[test]
@@ -188,7 +190,7 @@ fn observers_that_reach_nobody_prove_nothing() {
     let ports = ["b", "c"].map(|other| (name(other), with_closed(&[]).ports)).into();
     w.event(Event::PortsProbed(PortProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, BOTH);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unconfirmed));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unconfirmed));
 }
 
 #[test]
@@ -204,7 +206,7 @@ fn only_the_named_ports_are_probed() {
 fn a_derived_port_is_expected_once_reached() {
     let mut w = World::with_ports(|_| {});
     assert_eq!(w.engine.probe_plan().expected_ports, set(&[]));
-    w.observes("b", PeerContact::default(), with_closed(&[80]));
+    w.observes("b", PeerConnectivity::default(), with_closed(&[80]));
     assert_eq!(w.engine.probe_plan().expected_ports, set(&[443]));
 }
 
@@ -214,10 +216,10 @@ fn the_verdict_outlasts_a_lost_observer() {
     let ports = [(name("b"), with_closed(&[]).ports)].into();
     w.event(Event::PortsProbed(PortProbeView { ports, ..w.engine.contacts.view().clone() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
     w.observes("b", with_closed(BOTH), with_closed(BOTH));
     w.peer("c", |peer| peer.is_reachable = false);
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable));
 }
 
 #[test]
@@ -225,10 +227,10 @@ fn a_port_unanswered_everywhere_only_warns() {
     let mut w = World::with_ports(|_| {});
     let ports = ProbedPorts { open: set(&[443]), unanswered: set(&[80]), ..ProbedPorts::default() };
     for observer in ["b", "c"] {
-        let contact = PeerContact { ports, ..PeerContact::default() };
+        let contact = PeerConnectivity { ports, ..PeerConnectivity::default() };
         w.observes(observer, contact, contact);
     }
-    assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unanswered));
+    assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unanswered));
     assert!(w.engine.probe_plan().suspected_ports.is_empty(), "no sockets are listed for it");
 }
 
@@ -258,10 +260,10 @@ fn a_repeatedly_unreachable_member_backs_off() {
         w.run_by(steady_for, ms(100));
         observe(&mut w, BOTH);
         if backs_off {
-            assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::BackingOff));
+            assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::BackingOff));
             w.run_by(secs(35), ms(100));
         }
-        assert_eq!(w.verdict_after_the_limit(), Some(PortFinding::Unreachable), "{steady_for:?}");
+        assert_eq!(w.verdict_after_the_limit(), Some(UnreachablePortFinding::Unreachable), "{steady_for:?}");
         // b has been down since it lost the VIP, long ago. That must not count as a failure with clients.
         w.there_and_back_for(Some(return_cause), "c");
     }
@@ -276,7 +278,7 @@ fn a_port_that_is_closed_everywhere_is_lacking_nowhere() {
     let parts = [(ServicePart::Port(443), ServicePartState::Served)].into();
     w.event(Event::PortsProbed(PortProbeView { parts, ..w.engine.contacts.view().clone() }));
     for (closed_there, state) in
-        [(&[][..], ServicePartState::Lacking(PartFault::Closed)), (&[443], ServicePartState::Served)]
+        [(&[][..], ServicePartState::Lacking(ServicePartFault::Closed)), (&[443], ServicePartState::Served)]
     {
         w.both_observe(&[443], closed_there);
         w.run(ms(2_600));

@@ -266,7 +266,7 @@ fn fault_35_what_was_throttled_together_does_not_come_back_together() {
     let swap = |r: &RouteKey| route::RouteSwap {
         route: r.clone(),
         eni: eni("eni-a"),
-        action: route::SwapAction::Replace,
+        action: route::RouteSwapAction::Replace,
     };
     let start = Time::from_millis(1000);
     for r in &routes {
@@ -318,7 +318,7 @@ fn has_every_backend(peer: &mut PeerReport) {
 
 fn one_backend_down() -> HealthSummary {
     let backends = BackendStates { down: ["app".into()].into(), ..BackendStates::default() };
-    let down = ProxyStates { count: 1, why: "down".into(), backends, ..ProxyStates::default() };
+    let down = DownProxiesSummary { count: 1, why: "down".into(), backends, ..DownProxiesSummary::default() };
     HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 

@@ -8,19 +8,19 @@ use vipd_model::*;
 #[test]
 fn a_verdict_follows_the_report() {
     type Change = fn(&mut PeerReport);
-    let cases: [(Change, ClientReception); 12] = [
-        (|_| {}, ClientReception::Served),
-        (|p| p.port_finding = Some(PortFinding::Vetoed), ClientReception::Served),
-        (|p| p.port_finding = Some(PortFinding::Unanswered), ClientReception::Served),
-        (|p| p.port_finding = Some(PortFinding::BackingOff), ClientReception::PortClosed),
-        (|p| p.port_finding = Some(PortFinding::Unconfirmed), ClientReception::PortInDoubt),
-        (|p| p.port_finding = Some(PortFinding::Reported), ClientReception::PortClosed),
-        (|p| p.health = Health::Unhealthy("down".into()), ClientReception::Unhealthy),
-        (|p| p.health = Health::Absent("no socket".into()), ClientReception::NoSocket),
-        (|p| p.health = Health::Unknown("no access".into()), ClientReception::Unknown),
-        (|p| p.has_addresses = false, ClientReception::NoAddress),
-        (|p| p.ineligible = Some("no interface".into()), ClientReception::Ineligible),
-        (|p| p.is_reachable = false, ClientReception::Silent),
+    let cases: [(Change, ClientServingStatus); 12] = [
+        (|_| {}, ClientServingStatus::Served),
+        (|p| p.port_finding = Some(UnreachablePortFinding::Vetoed), ClientServingStatus::Served),
+        (|p| p.port_finding = Some(UnreachablePortFinding::Unanswered), ClientServingStatus::Served),
+        (|p| p.port_finding = Some(UnreachablePortFinding::BackingOff), ClientServingStatus::PortClosed),
+        (|p| p.port_finding = Some(UnreachablePortFinding::Unconfirmed), ClientServingStatus::PortInDoubt),
+        (|p| p.port_finding = Some(UnreachablePortFinding::Reported), ClientServingStatus::PortClosed),
+        (|p| p.health = Health::Unhealthy("down".into()), ClientServingStatus::Unhealthy),
+        (|p| p.health = Health::Absent("no socket".into()), ClientServingStatus::NoSocket),
+        (|p| p.health = Health::Unknown("no access".into()), ClientServingStatus::Unknown),
+        (|p| p.has_addresses = false, ClientServingStatus::NoAddress),
+        (|p| p.ineligible = Some("no interface".into()), ClientServingStatus::Ineligible),
+        (|p| p.is_reachable = false, ClientServingStatus::Silent),
     ];
     let mut w = World::steady();
     for (change, expected) in cases {
@@ -63,12 +63,12 @@ fn the_probes_vouch_only_for_an_elastic_ip() {
         let mut members = w.engine.members();
         for is_open in [false, true] {
             for other in &mut members.others {
-                (other.knows_private_ips, other.contact) = (true, PeerContact::default());
+                (other.knows_private_ips, other.contact) = (true, PeerConnectivity::default());
                 other.contact.ports.open = is_open.then_some(80_u16).into_iter().collect();
             }
             let b = members.named("b").expect("a member");
-            assert_eq!(members.reception(b, None) == ClientReception::Served, can_serve && is_open);
-            assert_ne!(members.reception(b, route("rtb-1").vip()), ClientReception::Served);
+            assert_eq!(members.reception(b, None) == ClientServingStatus::Served, can_serve && is_open);
+            assert_ne!(members.reception(b, route("rtb-1").vip()), ClientServingStatus::Served);
         }
     }
 }

@@ -11,9 +11,9 @@ pub(super) fn current_tunable(w: &World) -> ReloadableSettings {
 }
 
 fn reload(w: &mut World, change: impl FnOnce(&mut ReloadableSettings)) -> Vec<Effect> {
-    let mut tunable = current_tunable(w);
-    change(&mut tunable);
-    w.event(Event::ConfigReloaded(tunable))
+    let mut reloadable = current_tunable(w);
+    change(&mut reloadable);
+    w.event(Event::ConfigReloaded(reloadable))
 }
 
 #[test]

@@ -241,8 +241,7 @@ fn fault_40_a_missing_route_is_logged_or_created() {
     let words = |s: &LogNotice| matches!(s, LogNotice::RouteMissing { words, .. } if *words == error);
     assert_eq!(w.stories(words), 1, "the log has it as well");
     let w = missing(true);
-    let create =
-        |e: &Effect| matches!(e, Effect::Swap(s, _) if s.action == vipd_model::route::SwapAction::Create);
+    let create = |e: &Effect| matches!(e, Effect::Swap(s, _) if s.action == vipd_model::route::RouteSwapAction::Create);
     assert_eq!((w.told(create).len(), w.told(told).len()), (1, 0));
     assert_eq!(w.engine.route_error(&route("rtb-1")), None);
 }

@@ -12,8 +12,11 @@ fn open_ports() -> ProbedPorts {
 impl World {
     /// `who` reports that it reaches this member's port, and whether it waits for this member.
     fn is_probed_by(&mut self, who: &str, is_awaited: bool) {
-        let contact =
-            PeerContact { ports: open_ports(), is_restart_awaited: is_awaited, ..PeerContact::default() };
+        let contact = PeerConnectivity {
+            ports: open_ports(),
+            is_restart_awaited: is_awaited,
+            ..PeerConnectivity::default()
+        };
         self.peer(who, |peer| peer.contacts = [(name("a"), contact)].into());
     }
 
@@ -28,7 +31,7 @@ impl World {
         !self.told(|effect| *effect == Effect::Exit(ExitReason::Restart)).is_empty()
     }
 
-    fn hands_over_because(&self, why: RestartObstacle) -> bool {
+    fn hands_over_because(&self, why: RestartHandoverReason) -> bool {
         self.stories(|notice| *notice == LogNotice::RestartBecomesStop(why)) == 1 && self.engine.is_stopping()
     }
 
@@ -83,7 +86,10 @@ fn an_owner_hands_over_unless_all_confirm() {
     w.event(Event::StopSignaled(StopScope::Restart));
     w.is_probed_by("b", true);
     w.run(RESTART_CONFIRMATION);
-    assert!(w.hands_over_because(RestartObstacle::Unconfirmed) && !w.engine.report(w.now).peer.is_restarting);
+    assert!(
+        w.hands_over_because(RestartHandoverReason::Unconfirmed)
+            && !w.engine.report(w.now).peer.is_restarting
+    );
     w.until(|w| w.transfers() == [B]);
 }
 
@@ -92,12 +98,12 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
     let mut unhealthy = probed_owner(|_| {});
     unhealthy.unhealthy();
     for (mut w, why) in [
-        (unhealthy, RestartObstacle::UnhealthyOrDrained),
-        (World::steady(), RestartObstacle::PortsUnreachable),
-        (probed_owner(|s| s.address_lifetime = Some(secs(3600))), RestartObstacle::AddressExpires),
+        (unhealthy, RestartHandoverReason::UnhealthyOrDrained),
+        (World::steady(), RestartHandoverReason::PortsUnreachable),
+        (probed_owner(|s| s.address_lifetime = Some(secs(3600))), RestartHandoverReason::AddressExpires),
         (
             probed_owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release),
-            RestartObstacle::AddressExpires,
+            RestartHandoverReason::AddressExpires,
         ),
     ] {
         w.event(Event::StopSignaled(StopScope::Restart));
@@ -113,7 +119,7 @@ fn an_owner_with_a_wrong_route_hands_over() {
     w.is_probed_by("c", true);
     w.event(Event::StopSignaled(StopScope::Restart));
     w.run(RESTART_CONFIRMATION);
-    assert!(w.hands_over_because(RestartObstacle::OwnerNeeded) && !w.has_restarted());
+    assert!(w.hands_over_because(RestartHandoverReason::OwnerNeeded) && !w.has_restarted());
 }
 
 #[test]
@@ -199,7 +205,7 @@ fn elections_resume_when_a_member_with_a_route_fails() {
 fn a_member_learns_of_the_wait_from_another() {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
-    let contact = PeerContact { is_restart_awaited: true, ..PeerContact::default() };
+    let contact = PeerConnectivity { is_restart_awaited: true, ..PeerConnectivity::default() };
     w.peer("c", |peer| peer.contacts = [(name("b"), contact)].into());
     assert!(w.holds_elections());
     assert!(!w.engine.contact_with(&name("b")).is_restart_awaited, "the two would keep each other waiting");

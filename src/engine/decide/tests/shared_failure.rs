@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::{BackendCheckIntervals, BackendStates, Health, HealthSummary, ProxyStates};
+use vipd_model::{BackendCheckIntervals, BackendStates, DownProxiesSummary, Health, HealthSummary};
 
 /// Returns the state of an HAProxy on which the backends in `down` have no server. The backends app and db are
 /// required. `"all"` means that no backend works.
-fn reading(down: &str) -> ProxyStates {
+fn reading(down: &str) -> DownProxiesSummary {
     let is_total = down == "all";
     let (failed, up) =
         ["app", "db"].map(String::from).into_iter().partition(|name| is_total || down.contains(name));
-    ProxyStates {
+    DownProxiesSummary {
         count: down.split_whitespace().count() as u32,
         is_total,
         has_disabled_frontend: false,
         why: format!("backend {down} has no server"),
         backends: BackendStates { has_server: Some(!is_total), up, down: failed, ..BackendStates::default() },
-        ..ProxyStates::default()
+        ..DownProxiesSummary::default()
     }
 }
 
@@ -27,7 +27,7 @@ pub(super) fn checkup(down: &str) -> Event {
 }
 
 pub(super) fn has_down(peer: &mut PeerReport, down: &str) {
-    let ProxyStates { count, is_total, backends, .. } = reading(down);
+    let DownProxiesSummary { count, is_total, backends, .. } = reading(down);
     (peer.proxies_down, peer.are_all_proxies_down, peer.has_server) =
         (Some(count), is_total, backends.has_server);
     peer.declared = super::declared::list(backends.parts());
@@ -262,7 +262,7 @@ fn without_required_backends_each_lost_one_has_its_wait() {
         });
         let others_down = intervals.iter().map(|(name, _)| (*name).to_owned()).collect();
         let backends = BackendStates { has_server: Some(false), others_down, ..BackendStates::default() };
-        let proxies_down = Some(ProxyStates { backends, ..reading("all") });
+        let proxies_down = Some(DownProxiesSummary { backends, ..reading("all") });
         w.event(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
         assert!(w.engine.why_not_in_service(true, false).is_some());
         w.assert_unhealthy_after(seconds);

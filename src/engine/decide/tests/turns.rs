@@ -79,7 +79,7 @@ fn a_failed_swap_is_repeated_without_a_read() {
     for outcome in [
         SwapOutcome::Refused(unavailable()),
         SwapOutcome::Unknown(timeout()),
-        SwapOutcome::Fenced(FencingReason::LeaseOver),
+        SwapOutcome::Fenced(GateRefusalReason::LeaseOver),
     ] {
         let mut w = after_failover();
         w.finish(&outcome);

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use crate::decide::*;
 use crate::ledger::{Ledger, LedgerCommand, SwitchoverCause};
-use vipd_model::route::{CloudError, ObservedRoutes, RouteDestination, RouteSwap, SwapAction, SwapOutcome};
+use vipd_model::route::{
+    CloudError, ObservedRoutes, RouteDestination, RouteSwap, RouteSwapAction, SwapOutcome,
+};
 use vipd_model::*;
 
 pub(super) use super::words::*;
@@ -337,7 +339,7 @@ impl World {
         let claim = self.ledger.claim.clone().expect("a claim");
         let moved = LedgerCommand::Moved {
             epoch: claim.epoch,
-            phases: crate::ledger::MovePhases::default(),
+            phases: crate::ledger::MovePhaseDurations::default(),
             total_us: 1,
             in_sync,
             request_ids: vec![],
@@ -415,7 +417,8 @@ impl World {
         if self.hands.fresh_reads && matches!(outcome, SwapOutcome::Done { .. }) {
             let target = ObservedRoute::Active(Some(swap.eni.clone()));
             self.cloud.routes.insert(swap.route.clone(), target);
-            if let (RouteKey::Elastic { allocation }, SwapAction::Associate(ip)) = (&swap.route, swap.action)
+            if let (RouteKey::Elastic { allocation }, RouteSwapAction::Associate(ip)) =
+                (&swap.route, swap.action)
             {
                 let association = Some(RouteDestination { eni: swap.eni.clone(), private_ip: Some(ip) });
                 self.cloud
@@ -448,10 +451,15 @@ impl World {
             mode,
             initiator: by,
         };
-        self.request(id, what, PausePolicy::Refuse)
+        self.request(id, what, PausedMovePolicy::Refuse)
     }
 
-    pub(super) fn order(&mut self, id: u64, what: OperatorOrder, while_paused: PausePolicy) -> Vec<Effect> {
+    pub(super) fn order(
+        &mut self,
+        id: u64,
+        what: OperatorOrder,
+        while_paused: PausedMovePolicy,
+    ) -> Vec<Effect> {
         self.request(id, RequestedAction::Order(what), while_paused)
     }
 
@@ -459,10 +467,10 @@ impl World {
         &mut self,
         id: u64,
         what: RequestedAction,
-        while_paused: PausePolicy,
+        while_paused: PausedMovePolicy,
     ) -> Vec<Effect> {
         // `--force` sets both `while_paused` and `is_forced`.
-        let (is_forced, deadline) = (while_paused == PausePolicy::Move, self.now + secs(10));
+        let (is_forced, deadline) = (while_paused == PausedMovePolicy::Move, self.now + secs(10));
         self.event(Event::Requested(ControlRequest {
             id: RequestId(id),
             action: what,

@@ -153,7 +153,7 @@ fn the_owner_releases_no_silent_host() {
     w.settle();
     w.relay_finds(|_| {});
     assert_eq!(w.relay_plan().released_hosts, ["a", "b", "c"].map(name));
-    let heard = PeerContact { serves: Some(true), ..PeerContact::default() };
+    let heard = PeerConnectivity { serves: Some(true), ..PeerConnectivity::default() };
     w.reports("b", |peer| {
         super::former_owner::has_relay(peer);
         peer.contacts = [(name("c"), heard)].into();
@@ -179,7 +179,7 @@ fn the_leader_asks_before_a_report_expires() {
     assert!(!is_missed(&w));
     w.run(ms(200));
     assert!(is_missed(&w), "although c acknowledges every append");
-    let answer = PeerContact { serves: Some(true), ..PeerContact::default() };
+    let answer = PeerConnectivity { serves: Some(true), ..PeerConnectivity::default() };
     w.reports("b", |peer| peer.contacts = [(name("c"), answer)].into());
     w.reports("c", |peer| (peer.received_at, peer.is_reachable) = (heard, false));
     w.run(secs(5));
@@ -267,7 +267,7 @@ fn failed_probes_override_poor_links() {
     w.run_with(&[C], ms(500));
     let ports = ProbedPorts { closed: [80].into_iter().collect(), ..ProbedPorts::default() };
     w.reports("c", |peer| {
-        peer.contacts = [(name("b"), PeerContact { ports, ..PeerContact::default() })].into()
+        peer.contacts = [(name("b"), PeerConnectivity { ports, ..PeerConnectivity::default() })].into()
     });
     w.run_with(&[C], ms(20));
     assert_ne!(w.targets(), "abc");
@@ -303,12 +303,12 @@ fn the_only_listening_haproxy_keeps_its_tables() {
         w.event(Event::Health(Health::Absent("no socket".into()).into()));
         w.run(secs(1));
         assert_eq!(w.targets(), "bbb");
-        let probed = |listens: bool| PeerContact {
+        let probed = |listens: bool| PeerConnectivity {
             ports: ProbedPorts {
                 open: listens.then_some(443).into_iter().collect(),
                 ..ProbedPorts::default()
             },
-            ..PeerContact::default()
+            ..PeerConnectivity::default()
         };
         w.reports("c", |peer| {
             dead(peer);
@@ -388,11 +388,11 @@ fn a_possibly_shared_failure_moves_nothing() {
 #[test]
 fn a_failover_swaps_only_orphaned_tables() {
     let mut w = World::in_zones();
-    let tunable = ReloadableSettings {
+    let reloadable = ReloadableSettings {
         tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(),
         ..current_tunable(&w)
     };
-    w.event(Event::ConfigReloaded(tunable));
+    w.event(Event::ConfigReloaded(reloadable));
     w.follow(2, Some(B));
     w.claimed_by("b", 2, &[]);
     w.end_move(true);
@@ -438,8 +438,11 @@ fn swaps_of_one_route_never_overlap() {
 
 #[test]
 fn only_a_repeated_swap_backs_off() {
-    let to =
-        |who| route::RouteSwap { route: route("rtb-2"), eni: eni(who), action: route::SwapAction::Replace };
+    let to = |who| route::RouteSwap {
+        route: route("rtb-2"),
+        eni: eni(who),
+        action: route::RouteSwapAction::Replace,
+    };
     let (mut backoff, start) =
         (crate::decide::swaps::rewrites::RewriteBackoff::default(), Time::from_millis(1_000));
     (0..3).for_each(|_| backoff.on_sent(&to("eni-b"), start));
@@ -456,7 +459,7 @@ fn a_pause_moves_only_a_lost_members_tables() {
     w.reports("b", dead);
     w.run(secs(12));
     assert_eq!(w.targets(), "abc");
-    w.order(1, OperatorOrder::Drain(name("c")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("c")), PausedMovePolicy::Refuse);
     assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::Paused))]);
     w.run_with(&[B], ms(400));
     assert_eq!(w.targets(), "aba");
@@ -483,11 +486,11 @@ fn a_stopping_unhealthy_member_forwards_despite_a_pause() {
 fn a_drain_is_answered_after_the_read_back() {
     let mut w = World::in_zones();
     w.hands.fresh_reads = false;
-    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausedMovePolicy::Refuse);
     w.run(secs(11));
     assert_eq!(w.answers, [(RequestId(1), Err(RequestRefusal::StillServes(name("b"))))]);
     w.cloud.routes.insert(route("rtb-2"), at("eni-a"));
-    w.order(2, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
+    w.order(2, OperatorOrder::Drain(name("b")), PausedMovePolicy::Refuse);
     w.run(secs(2));
     assert_eq!(w.answers.last(), Some(&(RequestId(2), Ok(ControlResponse::Applied))));
 }
@@ -496,9 +499,9 @@ fn a_drain_is_answered_after_the_read_back() {
 fn a_waiting_drain_does_not_undo_an_undrain() {
     let mut w = World::in_zones();
     w.hands.fresh_reads = false;
-    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausedMovePolicy::Refuse);
     w.run(secs(1));
-    w.order(2, OperatorOrder::Undrain(name("b")), PausePolicy::Refuse);
+    w.order(2, OperatorOrder::Undrain(name("b")), PausedMovePolicy::Refuse);
     w.run(secs(2));
     assert!(w.engine.ledger().drained.is_empty());
     assert!(w.answers.contains(&(RequestId(1), Err(RequestRefusal::Undrained(name("b"))))));
@@ -719,11 +722,11 @@ fn a_host_searches_only_after_gaining_tables() {
 fn a_predecessor_reports_whether_it_is_idle() {
     let mut w = with_relay();
     let is_idle = |w: &World| w.engine.relay_report(w.now).unwrap().is_idle;
-    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (SocketAction::Count, false));
+    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (ClientSocketAction::Count, false));
     w.relay_finds(|view| view.connections = view.connections.map(|(at, _)| (at, 0)));
     assert!(is_idle(&w));
     w.run_by(secs(121), ms(100));
-    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (SocketAction::Ignore, false));
+    assert_eq!((w.relay_plan().socket_action, is_idle(&w)), (ClientSocketAction::Ignore, false));
 }
 
 #[test]
@@ -744,7 +747,7 @@ fn a_follower_behind_a_cut_keeps_its_table() {
     w.run_with(&[C], ms(150));
     assert!(w.engine.contacts()[&name("b")].is_missed, "the others are asked before the verdict is due");
     for (serves, targets) in [(true, "abc"), (false, "acc")] {
-        let contact = PeerContact { serves: Some(serves), ..PeerContact::default() };
+        let contact = PeerConnectivity { serves: Some(serves), ..PeerConnectivity::default() };
         w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.run_with(&[C], secs(1));
         assert_eq!(w.targets(), targets);
@@ -919,7 +922,7 @@ fn mere_warnings_delay_no_return() {
     assert!(!w.targets().contains('b'));
     w.reports("b", |peer| {
         (peer.port_finding, peer.notice) =
-            (Some(PortFinding::Unconfirmed), Some(notice(HostNoticeKind::ScheduledEvent)));
+            (Some(UnreachablePortFinding::Unconfirmed), Some(notice(HostNoticeKind::ScheduledEvent)));
     });
     w.run(secs(15));
     assert_eq!(w.targets(), "abc");

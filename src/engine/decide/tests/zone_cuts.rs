@@ -23,7 +23,7 @@ fn probe_b(w: &mut World, ports: ProbedPorts) {
 /// The report of a member whose HAProxy is dead, and whose probes of b succeed.
 fn only_observes_b(peer: &mut PeerReport) {
     dead(peer);
-    peer.contacts = [(name("b"), PeerContact { ports: open(), ..PeerContact::default() })].into();
+    peer.contacts = [(name("b"), PeerConnectivity { ports: open(), ..PeerConnectivity::default() })].into();
 }
 
 /// Returns an owner that cannot reach b's port, although c can. c's HAProxy is dead, and b's vipd is silent.
@@ -51,7 +51,7 @@ fn a_closed_port_moves_a_table_across_a_cut() {
 fn a_drain_moves_a_table_across_a_cut() {
     let mut w = with_b_silent_behind_a_cut();
     w.hands.acknowledge = false;
-    w.order(1, OperatorOrder::Drain(name("b")), PausePolicy::Refuse);
+    w.order(1, OperatorOrder::Drain(name("b")), PausedMovePolicy::Refuse);
     w.run_with(&[C], secs(1));
     assert_eq!(w.targets(), "aaa");
 }
@@ -92,7 +92,7 @@ fn a_cut_needs_failed_probes_too() {
     for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
         let mut w = World::in_zones();
         probe_b(&mut w, service_ports);
-        let heard = PeerContact { serves: Some(false), ports: open(), ..PeerContact::default() };
+        let heard = PeerConnectivity { serves: Some(false), ports: open(), ..PeerConnectivity::default() };
         w.reports("c", |peer| {
             dead(peer);
             peer.contacts = [(name("b"), heard)].into();
@@ -107,7 +107,7 @@ fn a_refused_target_moves_a_table_across_a_cut() {
     let mut w = World::in_zones();
     w.hands.swap = false;
     probe_b(&mut w, closed());
-    let heard = PeerContact { serves: Some(false), has_failed: true, ..PeerContact::default() };
+    let heard = PeerConnectivity { serves: Some(false), has_failed: true, ..PeerConnectivity::default() };
     w.reports("c", |peer| peer.contacts = [(name("b"), heard)].into());
     let refusal =
         CloudError::Other { action: "ReplaceRoute", code: "IncorrectState".into(), message: String::new() };
@@ -132,7 +132,7 @@ fn no_cut_separates_a_member_from_its_zone() {
     w.settle();
     assert_eq!(w.targets(), "abc");
     probe_b(&mut w, closed());
-    let contact = PeerContact { ports: open(), ..PeerContact::default() };
+    let contact = PeerConnectivity { ports: open(), ..PeerConnectivity::default() };
     w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
     w.run_with(&[C], ms(300));
     assert_eq!(w.targets(), "aac");

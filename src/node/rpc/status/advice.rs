@@ -14,14 +14,14 @@ pub(super) const NO_ALTERNATIVE: &str = "no other member can serve, so a move wo
 
 /// The members to which the clients of a route could go.
 #[derive(Debug, Default)]
-pub(super) struct AlternativeMembers {
+pub(super) struct MoveTargetCandidates {
     /// These would serve the clients in full.
     pub certain: Vec<Name>,
     /// vipd has no proof either way for these.
     pub possible: Vec<Name>,
 }
 
-impl AlternativeMembers {
+impl MoveTargetCandidates {
     pub(super) fn is_empty(&self) -> bool {
         self.certain.is_empty() && self.possible.is_empty()
     }
@@ -34,9 +34,9 @@ impl StatusInputs<'_> {
         members: &[ObservedMember<'_>],
         problems: &[Problem],
         judged: &JudgedRoute<'_>,
-    ) -> AlternativeMembers {
+    ) -> MoveTargetCandidates {
         let could_serve = self.engine.alternative_members();
-        let mut refuges = AlternativeMembers::default();
+        let mut refuges = MoveTargetCandidates::default();
         let assignee = match &judged.target {
             JudgedRouteTarget::Member(assignee, _)
             | JudgedRouteTarget::PresumedMember(assignee, _)

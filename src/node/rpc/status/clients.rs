@@ -6,16 +6,16 @@ use super::harm::ClientImpact;
 use super::members::ObservedMember;
 use vipd_api::proto;
 use vipd_api::verdict::Verdict;
-use vipd_engine::decide::ClientReception;
+use vipd_engine::decide::ClientServingStatus;
 use vipd_model::Name;
 
 /// Where a route leads.
 #[derive(Debug)]
 pub(super) enum JudgedRouteTarget<'a> {
     /// The member that receives the packets, and what it does for their clients.
-    Member(&'a ObservedMember<'a>, ClientReception),
+    Member(&'a ObservedMember<'a>, ClientServingStatus),
     /// The route probably leads to this member, which does not serve. No read or report confirms that.
-    PresumedMember(&'a ObservedMember<'a>, ClientReception),
+    PresumedMember(&'a ObservedMember<'a>, ClientServingStatus),
     /// The member that receives the packets passes its health checks, but has a problem that harms their clients.
     ImpairedMember(&'a ObservedMember<'a>, Box<ClientImpact>),
     /// The route is missing, or its target is gone.

@@ -3,7 +3,7 @@
 use super::members::ObservedMember;
 use vipd_api::problem::{NameList, ProblemKind, per_member};
 use vipd_api::proto::Problem;
-use vipd_model::{DeclaredService, PartFault, ServicePart, ServicePartState};
+use vipd_model::{DeclaredService, ServicePart, ServicePartFault, ServicePartState};
 
 pub(super) fn warnings(members: &[ObservedMember<'_>]) -> Vec<Problem> {
     let serving = || members.iter().filter(|m| m.may_serve());
@@ -35,7 +35,7 @@ fn wrong_bind(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
         declared.iter().any(|entry| matches!(entry.part, ServicePart::Port(_)) && entry.state.works());
     let elsewhere = declared
         .lacking()
-        .filter(|entry| entry.state == ServicePartState::Lacking(PartFault::BoundElsewhere));
+        .filter(|entry| entry.state == ServicePartState::Lacking(ServicePartFault::BoundElsewhere));
     let addresses = declared.lost().filter(|entry| entry.part.is_address() && has_port);
     let lacking = elsewhere.chain(addresses).find(|entry| !is_behind_blockers(m, declared, &entry.part))?;
     let remedy = format!("bind a wildcard address in haproxy.cfg, or {}", lacking.part.how_to_retire());
@@ -69,7 +69,7 @@ fn proxies_down(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     }
     let is_optional = m.peer.proxies_down > Some(0)
         && !m.peer.are_all_proxies_down
-        && m.peer.declared.lacking_for(PartFault::Down).next().is_none();
+        && m.peer.declared.lacking_for(ServicePartFault::Down).next().is_none();
     let remark = if m.requests.idle_without_servers {
         Some(
             "no server is up, and vipd cannot tell whether HAProxy answers the clients itself: some requests fail, or too \
@@ -90,7 +90,7 @@ fn proxies_down(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
 
 fn missing_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let declared = &m.peer.declared;
-    let missing: Vec<&ServicePart> = declared.lacking_for(PartFault::Missing).collect();
+    let missing: Vec<&ServicePart> = declared.lacking_for(ServicePartFault::Missing).collect();
     (!missing.is_empty()).then(|| {
         Problem::new(ProblemKind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
             .because(&format!("haproxy.cfg has no {}", NameList::of(&missing)))
@@ -100,7 +100,7 @@ fn missing_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
 
 fn empty_backends(m: &ObservedMember<'_>, who: &NameList) -> Option<Problem> {
     let declared = &m.peer.declared;
-    let empty: Vec<&ServicePart> = declared.lacking_for(PartFault::Empty).collect();
+    let empty: Vec<&ServicePart> = declared.lacking_for(ServicePartFault::Empty).collect();
     (!empty.is_empty()).then(|| {
         Problem::new(ProblemKind::BackendUnchecked, format!("HAProxy on {who} lacks a required backend"))
             .because(&format!("only other members have servers in {}", NameList::of(&empty)))

@@ -5,7 +5,7 @@ use super::problems::blocker_problem;
 use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto::{self, Problem};
 use vipd_api::verdict::Verdict;
-use vipd_model::{PartFault, ServicePart, ServicePartState, truncate};
+use vipd_model::{ServicePart, ServicePartFault, ServicePartState, truncate};
 
 #[derive(Debug)]
 pub(super) struct ClientImpact {
@@ -77,11 +77,13 @@ fn client_impact(
             .stays_full
             .then(|| (Verdict::PartlyServed, "where new clients wait".to_owned()))?,
         ProblemKind::ProxiesDown => failing_backend(member)?,
-        ProblemKind::PortUnbound => lost_part(member, vip, &[PartFault::Unbound, PartFault::BoundElsewhere])?,
-        ProblemKind::BackendUnchecked => {
-            lost_servers(member).or_else(|| lost_part(member, vip, &[PartFault::Missing]))?
+        ProblemKind::PortUnbound => {
+            lost_part(member, vip, &[ServicePartFault::Unbound, ServicePartFault::BoundElsewhere])?
         }
-        // These decide whether a member serves at all, which is the engine's `ClientReception`.
+        ProblemKind::BackendUnchecked => {
+            lost_servers(member).or_else(|| lost_part(member, vip, &[ServicePartFault::Missing]))?
+        }
+        // These decide whether a member serves at all, which is the engine's `ClientServingStatus`.
         ProblemKind::PortClosed
         | ProblemKind::ProbesFail
         | ProblemKind::Silent
@@ -181,8 +183,11 @@ fn failing_backend(member: &ObservedMember<'_>) -> Option<(Verdict, String)> {
 /// An empty backend that turns nobody away may only redirect. But if no other backend has a server either, a rule probably
 /// rejects the clients before they reach it.
 fn lost_servers(member: &ObservedMember<'_>) -> Option<(Verdict, String)> {
-    let is_emptied =
-        member.peer.declared.lost().any(|entry| entry.state == ServicePartState::Lacking(PartFault::Empty));
+    let is_emptied = member
+        .peer
+        .declared
+        .lost()
+        .any(|entry| entry.state == ServicePartState::Lacking(ServicePartFault::Empty));
     let has_server = member.peer.has_server == Some(true);
     (is_emptied && !has_server)
         .then(|| (Verdict::ProbablyNotServed, "where no backend has a server".to_owned()))
@@ -192,7 +197,7 @@ fn lost_servers(member: &ObservedMember<'_>) -> Option<(Verdict, String)> {
 fn lost_part(
     member: &ObservedMember<'_>,
     vip: &proto::VipRoutes,
-    reasons: &[PartFault],
+    reasons: &[ServicePartFault],
 ) -> Option<(Verdict, String)> {
     let declared = &member.peer.declared;
     let lost = declared

@@ -6,7 +6,7 @@ use super::StatusInputs;
 use crate::timeline::EventTimeline;
 use vipd_api::proto;
 use vipd_api::words::REASSIGNMENT;
-use vipd_engine::ledger::{MovePhases, MoveRecord, Reassignment};
+use vipd_engine::ledger::{MovePhaseDurations, MoveRecord, Reassignment};
 use vipd_model::WallMs;
 
 /// The maximum size of the moves in a history response. It is limited because any viewer may request the history. With two route
@@ -64,7 +64,7 @@ impl StatusInputs<'_> {
 pub fn move_to_proto(m: &MoveRecord) -> proto::Move {
     #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
     let ms = |us: u64| us as f64 / 1000.0;
-    let MovePhases { detect, elect, claim, address, route, verify } = m.phases;
+    let MovePhaseDurations { detect, elect, claim, address, route, verify } = m.phases;
     proto::Move {
         kind: m.kind.into_str().to_owned(),
         from: m.from.as_ref().map(ToString::to_string),

@@ -2,7 +2,7 @@
 //! why the VIP is not moving. The remedy is the step that ends the outage soonest.
 
 use super::StatusInputs;
-use super::advice::{AlternativeMembers, NO_ALTERNATIVE, command_line, release_step, trial_advice};
+use super::advice::{MoveTargetCandidates, NO_ALTERNATIVE, command_line, release_step, trial_advice};
 use super::clients::{JudgedRoute, JudgedRouteTarget};
 use super::members::ObservedMember;
 use super::ports::closed_port;
@@ -14,8 +14,8 @@ use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
 use vipd_config::QuorumLossPolicy;
-use vipd_engine::decide::{ClientReception, ForceRequirement, MoveAdvice};
-use vipd_model::route::ErrorExplanation;
+use vipd_engine::decide::{ClientServingStatus, ForceRequirement, MoveAdvice};
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{Name, RouteResource};
 
 impl StatusInputs<'_> {
@@ -25,7 +25,7 @@ impl StatusInputs<'_> {
         &self,
         vip: &proto::VipRoutes,
         route: &proto::Route,
-    ) -> Option<&ErrorExplanation> {
+    ) -> Option<&CloudErrorExplanation> {
         if !self.engine.is_owner() || route.in_sync {
             return None;
         }
@@ -112,43 +112,43 @@ impl StatusInputs<'_> {
         kind: ProblemKind,
         judged: &JudgedRoute<'_>,
         m: &ObservedMember<'_>,
-        reception: ClientReception,
+        reception: ClientServingStatus,
     ) -> Option<Problem> {
         let at = |state: &str| points_to(kind, m, state);
         let nameless = NameList::default();
         Some(match reception {
-            ClientReception::Served | ClientReception::Unknown => return None,
-            ClientReception::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
-            ClientReception::NoSocket if m.peer.has_socket_moved => {
+            ClientServingStatus::Served | ClientServingStatus::Unknown => return None,
+            ClientServingStatus::Unhealthy => at("which is unhealthy").like(not_healthy(m, &nameless)),
+            ClientServingStatus::NoSocket if m.peer.has_socket_moved => {
                 at("where HAProxy's socket is gone").like(not_healthy(m, &nameless))
             }
-            ClientReception::NoSocket => {
+            ClientServingStatus::NoSocket => {
                 at("where HAProxy may not be running").like(not_healthy(m, &nameless))
             }
-            ClientReception::PortClosed => {
+            ClientServingStatus::PortClosed => {
                 at("which does not accept clients").like(closed_port(m, &nameless)?)
             }
-            ClientReception::PortInDoubt => {
+            ClientServingStatus::PortInDoubt => {
                 at("which may not accept clients").like(closed_port(m, &nameless)?)
             }
             // Do not advise adding the address by hand, because vipd would remove it again.
-            ClientReception::NoAddress
+            ClientServingStatus::NoAddress
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == QuorumLossPolicy::Release =>
             {
                 at("which lacks the address (policy.on_quorum_loss is release)")
                     .with_remedy(rescue::keep_the_address(self.config.is_set_up_by_init))
             }
-            ClientReception::NoAddress => at("which lacks the address").with_remedy(format!(
+            ClientServingStatus::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}{}",
                 judged.vip.address,
                 m.vip_interface().unwrap_or(&self.config.vip.interface),
                 if judged.vip.address.contains(':') { " nodad preferred_lft 0" } else { "" }
             )),
-            ClientReception::Silent if self.keeps_table_while_silent(m, judged.route) => {
+            ClientServingStatus::Silent if self.keeps_table_while_silent(m, judged.route) => {
                 at("which is silent").with_remark("its service port still answers")
             }
-            ClientReception::Silent => at("which is silent"),
-            ClientReception::Ineligible => {
+            ClientServingStatus::Silent => at("which is silent"),
+            ClientServingStatus::Ineligible => {
                 at("which is not allowed to become the owner").because_of(&m.ineligibility())
             }
         })
@@ -167,7 +167,7 @@ impl StatusInputs<'_> {
         &self,
         mut outage: Problem,
         members: &[ObservedMember<'_>],
-        refuges: &AlternativeMembers,
+        refuges: &MoveTargetCandidates,
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         // The same clients would fill the next HAProxy.
@@ -191,18 +191,20 @@ impl StatusInputs<'_> {
         let Some((action, error)) = self.ec2_error(judged) else {
             return match (release, &judged.target) {
                 // Adding the address is as quick as a move.
-                (Some(step), JudgedRouteTarget::Member(_, ClientReception::NoAddress)) => outage.then(&step),
+                (Some(step), JudgedRouteTarget::Member(_, ClientServingStatus::NoAddress)) => {
+                    outage.then(&step)
+                }
                 (Some(step), _) => Problem { remarks: Vec::new(), ..outage }.with_remedy(step),
                 (
                     None,
                     JudgedRouteTarget::ImpairedMember(member, _)
-                    | JudgedRouteTarget::Member(member, ClientReception::PortClosed),
+                    | JudgedRouteTarget::Member(member, ClientServingStatus::PortClosed),
                 ) => self.with_outage_remedy(outage, judged, member, refuges),
                 // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
                 (
                     None,
-                    JudgedRouteTarget::Member(member, ClientReception::Silent)
-                    | JudgedRouteTarget::PresumedMember(member, ClientReception::Silent),
+                    JudgedRouteTarget::Member(member, ClientServingStatus::Silent)
+                    | JudgedRouteTarget::PresumedMember(member, ClientServingStatus::Silent),
                 ) if self.keeps_table_while_silent(member, judged.route) => {
                     match self.outage_remedy(judged, member, &refuges.certain) {
                         Some(MoveAdvice::Command(advice)) => {
@@ -243,7 +245,7 @@ impl StatusInputs<'_> {
         outage: Problem,
         judged: &JudgedRoute<'_>,
         assignee: &ObservedMember<'_>,
-        refuges: &AlternativeMembers,
+        refuges: &MoveTargetCandidates,
     ) -> Problem {
         let is_trial = refuges.certain.is_empty();
         let targets = if is_trial { &refuges.possible } else { &refuges.certain };
@@ -286,11 +288,12 @@ impl StatusInputs<'_> {
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         let is_best_place = judged.verdict == Verdict::PartlyServed && alternatives.is_empty();
-        if is_best_place || matches!(judged.target, JudgedRouteTarget::Member(_, ClientReception::NoAddress))
+        if is_best_place
+            || matches!(judged.target, JudgedRouteTarget::Member(_, ClientServingStatus::NoAddress))
         {
             return outage;
         }
-        if self.engine.read_error().is_some_and(ErrorExplanation::is_failure_of_ec2) {
+        if self.engine.read_error().is_some_and(CloudErrorExplanation::is_failure_of_ec2) {
             return outage.then("start one of the lost hosts; no route can change while EC2 itself fails");
         }
         let survivors = members.iter().filter(|m| self.is_survivor(m, &outage));
@@ -323,7 +326,7 @@ impl StatusInputs<'_> {
         outage: Problem,
         members: &[ObservedMember<'_>],
         judged: &JudgedRoute<'_>,
-        error: &ErrorExplanation,
+        error: &CloudErrorExplanation,
     ) -> Problem {
         if self.awaits_new_route(judged) {
             // The error already has the command that creates the route.
@@ -347,7 +350,7 @@ impl StatusInputs<'_> {
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
     /// the error.
-    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &ErrorExplanation)> {
+    fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &CloudErrorExplanation)> {
         if !self.engine.is_owner() || judged.route.in_sync {
             return None;
         }

@@ -3,7 +3,7 @@
 use super::members::ObservedMember;
 use vipd_api::problem::{NameList, ProblemKind};
 use vipd_api::proto::Problem;
-use vipd_engine::decide::PortFinding;
+use vipd_engine::decide::UnreachablePortFinding;
 
 const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
      whether its connection tracking table is full";
@@ -24,23 +24,23 @@ fn failed_probes(member: &ObservedMember<'_>, who: &NameList) -> Option<Problem>
     let cause = format!("no other member can connect to its port {port}");
     let closed = |more: &str| port_closed(member, who, port, &format!("{cause}{more}"));
     Some(match member.peer.port_finding? {
-        PortFinding::Unreachable => closed(""),
-        PortFinding::Reported => closed(", and policy.on_unreachable is \"report\""),
-        PortFinding::BackingOff => {
+        UnreachablePortFinding::Unreachable => closed(""),
+        UnreachablePortFinding::Reported => closed(", and policy.on_unreachable is \"report\""),
+        UnreachablePortFinding::BackingOff => {
             closed(", and it failed in the same way lately, so its clients move only after a backoff")
         }
-        PortFinding::Unanswered => {
+        UnreachablePortFinding::Unanswered => {
             Problem::new(ProblemKind::ProbesFail, format!("{who} cannot be probed on a service port"))
                 .because(&format!("{cause}, and no member has reached that port on any host"))
                 .with_remedy("allow the port between the members, and exempt the members from rate limits")
                 .with_remark("if HAProxy does not use the port, take it out of health.service_ports")
         }
-        PortFinding::Unconfirmed => {
+        UnreachablePortFinding::Unconfirmed => {
             Problem::new(ProblemKind::ProbesFail, format!("{who} may not accept clients"))
                 .because(&cause)
                 .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}"))
         }
-        PortFinding::Vetoed => {
+        UnreachablePortFinding::Vetoed => {
             Problem::new(ProblemKind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)
                 .with_remedy(

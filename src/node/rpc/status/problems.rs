@@ -15,8 +15,8 @@ use vipd_api::report::health;
 use vipd_api::{haproxy_cfg, relay, routes};
 use vipd_config::QuorumLossPolicy;
 use vipd_engine::decide::timing::RESTART_WAIT;
-use vipd_engine::decide::{PortFinding, StayingClients};
-use vipd_model::route::ErrorExplanation;
+use vipd_engine::decide::{StayingClients, UnreachablePortFinding};
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{DiskProblem, Health, Name, RouteResource, truncate};
 use vipd_raft::DataLossKind;
 use vipd_runtime::HostPort;
@@ -219,7 +219,7 @@ impl StatusInputs<'_> {
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
         if !matches!(m.health, Health::Healthy | Health::NotChecked)
             && !m.description.witness
-            && m.peer.port_finding != Some(PortFinding::Unreachable)
+            && m.peer.port_finding != Some(UnreachablePortFinding::Unreachable)
         {
             return Some(not_healthy(m, who));
         }
@@ -251,7 +251,7 @@ impl StatusInputs<'_> {
     fn denials_that_matter<'m>(
         &self,
         m: &'m ObservedMember<'_>,
-    ) -> Vec<(&'m RouteResource, &'m ErrorExplanation)> {
+    ) -> Vec<(&'m RouteResource, &'m CloudErrorExplanation)> {
         let mut denials: Vec<_> = m.aws.denials.iter().map(|(resource, (why, _))| (resource, why)).collect();
         if !denials.is_empty()
             && self.engine.observed().is_some()

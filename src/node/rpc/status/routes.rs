@@ -8,7 +8,7 @@ use vipd_api::problem::{ProblemKind, per_resource};
 use vipd_api::proto::{self, Problem};
 use vipd_api::routes::no_routes;
 use vipd_api::words::RouteState;
-use vipd_model::route::{ErrorExplanation, RouteDestination};
+use vipd_model::route::{CloudErrorExplanation, RouteDestination};
 use vipd_model::{AllocationId, Name, ObservedRoute, RouteKey, Vip, millis};
 use vipd_runtime::clock;
 
@@ -118,12 +118,12 @@ impl StatusInputs<'_> {
         }
     }
 
-    fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<ErrorExplanation> {
+    fn route_error(&self, key: &RouteKey, is_absent: bool) -> Option<CloudErrorExplanation> {
         if let Some(error) = self.engine.route_error(key).or(self.engine.read_error_of(key)) {
             return Some(error.clone());
         }
         if let Some(member) = self.engine.pending_assignee(key) {
-            return Some(ErrorExplanation::of_text(format!(
+            return Some(CloudErrorExplanation::of_text(format!(
                 "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
             )));
         }
@@ -133,7 +133,7 @@ impl StatusInputs<'_> {
             ("route table", "aws.route_tables")
         };
         let reason = format!("the {what} does not exist in this region and account");
-        is_absent.then(|| ErrorExplanation::new(reason, format!("correct {setting} or aws.region")))
+        is_absent.then(|| CloudErrorExplanation::new(reason, format!("correct {setting} or aws.region")))
     }
 
     /// Returns the destination that would route `key` to `member`. The ENI comes from the member's newest report.

@@ -9,7 +9,7 @@ use vipd_api::proto;
 use vipd_api::routes::{is_leftover, key};
 use vipd_api::verdict::Verdict;
 use vipd_api::words::RouteState;
-use vipd_engine::decide::{ClientReception, MemberStates, RaftRole};
+use vipd_engine::decide::{ClientServingStatus, MemberStates, RaftRole};
 use vipd_model::{Name, RouteKey};
 
 impl StatusInputs<'_> {
@@ -26,12 +26,12 @@ impl StatusInputs<'_> {
                 let target = match self.target(&states, members, vip, route) {
                     JudgedRouteTarget::Member(
                         member,
-                        reception @ (ClientReception::Served | ClientReception::Unknown),
+                        reception @ (ClientServingStatus::Served | ClientServingStatus::Unknown),
                     ) => match harm::worst_impact(problems, member, vip) {
                         Some(harm) => JudgedRouteTarget::ImpairedMember(member, Box::new(harm)),
                         None if self.is_contended(vip, route) => JudgedRouteTarget::Contended,
                         None if is_in_doubt(member) => {
-                            JudgedRouteTarget::Member(member, ClientReception::Unknown)
+                            JudgedRouteTarget::Member(member, ClientServingStatus::Unknown)
                         }
                         None => JudgedRouteTarget::Member(member, reception),
                     },
@@ -106,9 +106,9 @@ impl StatusInputs<'_> {
         }
         let reception = states.reception(state, key.vip());
         let presumed = match reception {
-            ClientReception::Silent | ClientReception::Unhealthy | ClientReception::PortClosed => {
-                JudgedRouteTarget::PresumedMember(entry, reception)
-            }
+            ClientServingStatus::Silent
+            | ClientServingStatus::Unhealthy
+            | ClientServingStatus::PortClosed => JudgedRouteTarget::PresumedMember(entry, reception),
             _ => JudgedRouteTarget::Unknown,
         };
         match forwarding_target(vip, entry) {
@@ -165,12 +165,14 @@ fn forwarding_target<'a>(vip: &proto::VipRoutes, member: &'a ObservedMember<'_>)
 fn verdict(states: &MemberStates<'_>, target: &JudgedRouteTarget<'_>) -> Verdict {
     match target {
         JudgedRouteTarget::Member(_, reception) if reception.is_failure() => Verdict::NotServed,
-        JudgedRouteTarget::Member(_, ClientReception::Served) => Verdict::Served,
+        JudgedRouteTarget::Member(_, ClientServingStatus::Served) => Verdict::Served,
         JudgedRouteTarget::Member(member, reception)
         | JudgedRouteTarget::PresumedMember(member, reception) => match reception {
-            ClientReception::Served | ClientReception::Unknown => Verdict::Unknown,
+            ClientServingStatus::Served | ClientServingStatus::Unknown => Verdict::Unknown,
             // vipd knows nothing about this HAProxy, but the probes may show that it works.
-            ClientReception::Silent | ClientReception::NoSocket if seems_to_answer(states, member) => {
+            ClientServingStatus::Silent | ClientServingStatus::NoSocket
+                if seems_to_answer(states, member) =>
+            {
                 Verdict::Unknown
             }
             _ => Verdict::ProbablyNotServed,

@@ -18,7 +18,9 @@ use super::members::DENIAL_MAX;
 use super::problems::open_port_remedy;
 use super::*;
 use vipd_engine::decide::{Event, MemberSettings, PeerReport, RaftView, ReloadableSettings, StepTime};
-use vipd_engine::ledger::{Claim, Ledger, MOVES_KEPT, MoveKind, MovePhases, MoveRecord, REQUEST_IDS_KEPT};
+use vipd_engine::ledger::{
+    Claim, Ledger, MOVES_KEPT, MoveKind, MovePhaseDurations, MoveRecord, REQUEST_IDS_KEPT,
+};
 use vipd_model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
 use vipd_model::{Epoch, Health, Incarnation, ObservedRoute, QuorumLossPolicy, RouteKey, RouteTableId, Term};
 use vipd_raft::REPORT_MAX_BYTES;
@@ -75,7 +77,7 @@ struct Scene {
     unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
     blockers: watch::Receiver<Vec<proto::Blocker>>,
     haproxy_cfg: watch::Receiver<Option<proto::HaproxyCfg>>,
-    counts: watch::Receiver<Option<ServiceCounts>>,
+    counts: watch::Receiver<Option<ConnectionAndServerCounts>>,
 }
 
 impl Scene {
@@ -316,7 +318,10 @@ fn fault_66_each_route_adds_a_bounded_size() {
     let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
         let mut scene = Scene::with_eni(Some(own.clone()));
         scene.config.aws.route_tables = tables(n).collect();
-        scene.step(Event::ConfigReloaded(crate::driver::tunable(&scene.config, &scene.local_host)));
+        scene.step(Event::ConfigReloaded(crate::driver::reloadable_settings(
+            &scene.config,
+            &scene.local_host,
+        )));
         scene.become_owner();
         let vip = scene.config.vip.addresses[0];
         scene.step(Event::Addresses([vip].into()));
@@ -359,12 +364,12 @@ fn fault_66_history_drops_old_request_ids_first() {
         at: WallMs(1_764_000_000_000),
         total_us: Some(352_123),
         in_sync: true,
-        phases: MovePhases {
+        phases: MovePhaseDurations {
             detect: Some(1),
             elect: Some(1),
             claim: Some(1),
             address: Some(1),
-            ..MovePhases::default()
+            ..MovePhaseDurations::default()
         },
         request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); ids],
     };

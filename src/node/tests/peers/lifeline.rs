@@ -21,9 +21,9 @@ use vipd_engine::decide::{Event, Gate};
 use vipd_model::{Incarnation, Term};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::lifeline::PREFACE;
-use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::store::{DurableMemberState as _, RaftStore};
 use vipd_raft::{ConnectionRenewalAges, Consensus, GrpcDialer, StartingConsensus};
-use vipd_transport::tls::ClusterTransport;
+use vipd_transport::tls::TransportSecurity;
 
 use super::GROUP;
 use vipd_testkit::pair::first_leads;
@@ -102,10 +102,10 @@ async fn start_member_with_renewal(
     }
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (sender, events) = mpsc::channel(4096);
-    let dial = Arc::new(GrpcDialer::new(ClusterTransport::Insecure));
+    let dial = Arc::new(GrpcDialer::new(TransportSecurity::Insecure));
     let starting =
         StartingConsensus::with_renewal(&config, store, dial, gate, sender, renewal).expect("a machine");
-    serve_peers(listener, &ClusterTransport::Insecure, starting.service(), starting.lifeline_acceptor());
+    serve_peers(listener, &TransportSecurity::Insecure, starting.service(), starting.lifeline_acceptor());
     let group = starting.start().await.expect("Raft starts");
     Member { group, events, _dir: dir }
 }

@@ -30,11 +30,11 @@ use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{ClusterId, Epoch, Incarnation, Term, Time};
 use vipd_node::rpc::listen::serve_peers;
 use vipd_raft::codec::TERMS_AHEAD_MAX;
-use vipd_raft::store::{DurableState as _, RaftStore};
+use vipd_raft::store::{DurableMemberState as _, RaftStore};
 use vipd_raft::{Consensus, GrpcDialer, PeerService, StartingConsensus};
 use vipd_runtime::clock;
 use vipd_transport::conn::accept::UNKNOWN_MAX;
-use vipd_transport::tls::{CallerPrincipal, ClusterTransport};
+use vipd_transport::tls::{CallerPrincipal, TransportSecurity};
 
 const GROUP: ClusterId = ClusterId(7);
 const LEASE: Duration = Duration::from_millis(1500);
@@ -104,7 +104,7 @@ async fn restarted() -> Member {
     let starting = StartingConsensus::new(
         &config,
         store,
-        Arc::new(GrpcDialer::new(ClusterTransport::Insecure)),
+        Arc::new(GrpcDialer::new(TransportSecurity::Insecure)),
         Arc::clone(&gate),
         events,
     )
@@ -112,7 +112,7 @@ async fn restarted() -> Member {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     let service = starting.service();
-    serve_peers(listener, &ClusterTransport::Insecure, service.clone(), starting.lifeline_acceptor());
+    serve_peers(listener, &TransportSecurity::Insecure, service.clone(), starting.lifeline_acceptor());
     let group = starting.start().await.expect("Raft starts");
     tokio::spawn(group.watch());
     let client = PeerClient::connect(format!("http://{address}")).await.expect("a connection");
@@ -212,7 +212,7 @@ async fn a_permit_holder_refuses_to_vote() {
     // A late acknowledgement for term 4 no longer opens the gate.
     let late = Permit::for_tests(Term(4), Epoch(9), far);
     m.gate.set(Some(late));
-    assert_eq!(m.gate.check(&late, clock::now()), Err(vipd_engine::decide::FencingReason::Closed));
+    assert_eq!(m.gate.check(&late, clock::now()), Err(vipd_engine::decide::GateRefusalReason::Closed));
 }
 
 #[tokio::test]

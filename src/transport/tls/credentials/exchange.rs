@@ -18,7 +18,7 @@ const FORMER_DIGESTS_MAX: usize = 64;
 /// They stay the same while this member fetches a series of new lists. Otherwise each step would look like news to the members
 /// that have everything, and take them out of service.
 #[derive(Debug)]
-pub(super) struct OfferedCrls {
+pub(super) struct OwnCrlOffer {
     digest: String,
     lists: Vec<Arc<ParsedCrl>>,
     file_digest: String,
@@ -26,7 +26,7 @@ pub(super) struct OfferedCrls {
     former_digests: VecDeque<String>,
 }
 
-impl OfferedCrls {
+impl OwnCrlOffer {
     pub(super) fn new(revocations: &CrlStore) -> Self {
         Self {
             digest: revocations.digest(),

@@ -45,19 +45,19 @@ fn header<'a>(lists: impl IntoIterator<Item = &'a Arc<ParsedCrl>>) -> String {
 
 /// Identifies the content of the history file, so that vipd need not read the file to tell whether it is up to date.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct SavedCrlVersion {
+pub(super) struct CrlHistoryFingerprint {
     header: String,
     version: Option<FileVersion>,
 }
 
-struct CrlFileContents {
+struct CrlHistoryContents {
     /// The undamaged lists.
     lists: Vec<Arc<ParsedCrl>>,
-    integrity: CrlFileIntegrity,
+    integrity: CrlHistoryIntegrity,
 }
 
 #[derive(PartialEq, Eq)]
-enum CrlFileIntegrity {
+enum CrlHistoryIntegrity {
     /// The checksum matches.
     Intact,
     /// The file is from a release before 0.12, which writes no checksum, and shows no damage.
@@ -65,7 +65,7 @@ enum CrlFileIntegrity {
     Damaged,
 }
 
-fn read(path: &Path, known: &CrlStore) -> io::Result<CrlFileContents> {
+fn read(path: &Path, known: &CrlStore) -> io::Result<CrlHistoryContents> {
     let mut reader = BufReader::new(File::open(path)?);
     let beginning = reader.fill_buf()?.to_vec();
     let mut lists = Vec::new();
@@ -75,14 +75,14 @@ fn read(path: &Path, known: &CrlStore) -> io::Result<CrlFileContents> {
         lists.extend(der.ok().and_then(|der| known.parse(der).ok()));
     }
     if lists.len() == blocks && beginning.starts_with(header(&lists).as_bytes()) {
-        return Ok(CrlFileContents { lists, integrity: CrlFileIntegrity::Intact });
+        return Ok(CrlHistoryContents { lists, integrity: CrlHistoryIntegrity::Intact });
     }
     // The damage may have changed a serial number, so such a list must not revoke anything.
     lists.retain(|list| !known.has_false_signature(list));
     let is_plausible = lists.len() == blocks && beginning.starts_with(b"-----BEGIN X509 CRL-----");
-    Ok(CrlFileContents {
+    Ok(CrlHistoryContents {
         lists,
-        integrity: if is_plausible { CrlFileIntegrity::Plausible } else { CrlFileIntegrity::Damaged },
+        integrity: if is_plausible { CrlHistoryIntegrity::Plausible } else { CrlHistoryIntegrity::Damaged },
     })
 }
 
@@ -103,12 +103,12 @@ impl TlsCredentials {
     fn restore_from(&self, path: &Path) -> Result<Option<String>, TlsLoadError> {
         let version = FileVersion::of(path);
         let fault = match read(path, self.active().material.revocations()) {
-            Ok(CrlFileContents { lists, integrity }) => {
-                if integrity == CrlFileIntegrity::Intact {
-                    *self.saved.lock() = Some(SavedCrlVersion { header: header(&lists), version });
+            Ok(CrlHistoryContents { lists, integrity }) => {
+                if integrity == CrlHistoryIntegrity::Intact {
+                    *self.saved.lock() = Some(CrlHistoryFingerprint { header: header(&lists), version });
                 }
                 self.add_lists(lists)?;
-                if integrity != CrlFileIntegrity::Damaged {
+                if integrity != CrlHistoryIntegrity::Damaged {
                     return Ok(None);
                 }
                 "is damaged".to_owned()
@@ -126,7 +126,7 @@ impl TlsCredentials {
     pub fn save_lists(&self, data_dir: &Path) -> io::Result<()> {
         let path = data_dir.join(HISTORY);
         let lists: Vec<Arc<ParsedCrl>> = self.active().material.revocations().all().cloned().collect();
-        let wanted = SavedCrlVersion { header: header(&lists), version: FileVersion::of(&path) };
+        let wanted = CrlHistoryFingerprint { header: header(&lists), version: FileVersion::of(&path) };
         let mut saved = self.saved.lock();
         if saved.as_ref() == Some(&wanted) || (lists.is_empty() && wanted.version.is_none()) {
             return Ok(());
@@ -135,7 +135,7 @@ impl TlsCredentials {
             file.write_all(wanted.header.as_bytes())?;
             lists.iter().try_for_each(|list| file.write_all(in_pem(list).as_bytes()))
         })?;
-        *saved = Some(SavedCrlVersion { version: FileVersion::of(&path), ..wanted });
+        *saved = Some(CrlHistoryFingerprint { version: FileVersion::of(&path), ..wanted });
         Ok(())
     }
 

@@ -20,7 +20,7 @@ use vipd_health::external::protocol::{ExternalCheckOutcome, printable};
 /// How much of the output is kept. Only its first line is used.
 const OUTPUT_MAX_BYTES: usize = 4096;
 
-pub(super) struct CheckCommand {
+pub(super) struct ExternalCheckProcess {
     program: OsString,
     arguments: Vec<OsString>,
     /// The child process of the latest run. It may survive SIGKILL, for instance if it is blocked on a hung NFS mount.
@@ -29,7 +29,7 @@ pub(super) struct CheckCommand {
 
 /// Why a run has failed.
 #[derive(Debug, thiserror::Error)]
-enum CheckCommandError {
+enum CheckProcessError {
     #[error("the command cannot be run: {0}")]
     Io(#[from] io::Error),
     #[error("the command is neither a program nor a script that begins with #!")]
@@ -42,7 +42,7 @@ enum CheckCommandError {
     Stuck,
 }
 
-impl CheckCommand {
+impl ExternalCheckProcess {
     /// Creates the command. Returns a usage error if the program is missing or not executable.
     pub(super) fn new(words: Vec<OsString>) -> Result<Self, CliError> {
         let mut words = words.into_iter();
@@ -64,7 +64,7 @@ impl CheckCommand {
         let line = output.first_line().map_or_default(|line| format!(": {line}"));
         let reason = printable(&format!("{failure}{line}"));
         match failure {
-            CheckCommandError::TimedOut(_) => ExternalCheckOutcome::TimedOut { reason },
+            CheckProcessError::TimedOut(_) => ExternalCheckOutcome::TimedOut { reason },
             _ => ExternalCheckOutcome::Failed { reason },
         }
     }
@@ -73,14 +73,14 @@ impl CheckCommand {
         &mut self,
         limit: Duration,
         output: &mut CapturedOutput,
-    ) -> Result<(), CheckCommandError> {
+    ) -> Result<(), CheckProcessError> {
         let deadline = Instant::now() + limit;
         if let Some(previous) = &mut self.child {
-            timeout_at(deadline, previous.wait()).await.map_err(|_| CheckCommandError::Stuck)??;
+            timeout_at(deadline, previous.wait()).await.map_err(|_| CheckProcessError::Stuck)??;
         }
         let (child, mut pipe) = self.spawn()?;
         let child = self.child.insert(child);
-        let _group = ProcessGroup::of(child);
+        let _group = ProcessGroupKillGuard::of(child);
         // The run ends when the process exits. Do not wait for the pipe to close, because a background process may keep
         // it open.
         let exited = async {
@@ -91,12 +91,12 @@ impl CheckCommand {
         };
         let status = timeout_at(deadline, exited).await;
         output.read_rest(&pipe);
-        let status = status.map_err(|_| CheckCommandError::TimedOut(limit))??;
-        if status.success() { Ok(()) } else { Err(CheckCommandError::Status(status)) }
+        let status = status.map_err(|_| CheckProcessError::TimedOut(limit))??;
+        if status.success() { Ok(()) } else { Err(CheckProcessError::Status(status)) }
     }
 
     /// Starts the command. The returned pipe carries both its standard output and its standard error.
-    fn spawn(&self) -> Result<(Child, pipe::Receiver), CheckCommandError> {
+    fn spawn(&self) -> Result<(Child, pipe::Receiver), CheckProcessError> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
         let mut command = Command::new(&self.program);
@@ -104,7 +104,7 @@ impl CheckCommand {
         match command.process_group(0).spawn() {
             Ok(child) => Ok((child, reader)),
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
-                Err(CheckCommandError::NoInterpreter)
+                Err(CheckProcessError::NoInterpreter)
             }
             Err(error) => Err(error.into()),
         }
@@ -122,15 +122,15 @@ fn can_be_run(program: &OsStr) -> bool {
 }
 
 /// Kills the command and its children when dropped. Otherwise each run could leave a process behind.
-struct ProcessGroup(Option<Pid>);
+struct ProcessGroupKillGuard(Option<Pid>);
 
-impl ProcessGroup {
+impl ProcessGroupKillGuard {
     fn of(leader: &Child) -> Self {
         Self(leader.id().and_then(|id| Pid::from_raw(id.cast_signed())))
     }
 }
 
-impl Drop for ProcessGroup {
+impl Drop for ProcessGroupKillGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // Ignore the error, which is expected if all processes in the group have already exited.

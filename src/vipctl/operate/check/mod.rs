@@ -18,9 +18,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use vipctl_admin_client::GlobalArguments;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::check_socket_beside;
-use vipd_health::external::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, CheckerRequest};
+use vipd_health::external::protocol::{CheckerConnection, CheckerHello, CheckerRefusal, MessageToChecker};
 
-use self::command::CheckCommand;
+use self::command::ExternalCheckProcess;
 use self::log::CheckerLog;
 
 /// The delay between connection attempts. A freshly started vipd gives its checkers five seconds to connect.
@@ -54,7 +54,7 @@ pub struct CheckArguments {
 
 pub async fn run(global: &GlobalArguments, arguments: CheckArguments) -> Result<ExitCode, CliError> {
     let socket = socket(&global.endpoints)?;
-    let command = CheckCommand::new(arguments.command)?;
+    let command = ExternalCheckProcess::new(arguments.command)?;
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut checker =
@@ -93,7 +93,7 @@ fn socket(endpoints: &[String]) -> Result<PathBuf, CliError> {
 
 struct ExternalCheckRunner {
     name: Option<String>,
-    command: CheckCommand,
+    command: ExternalCheckProcess,
     log: CheckerLog,
 }
 
@@ -147,8 +147,8 @@ impl ExternalCheckRunner {
         connection.send(&CheckerHello { name: self.name.clone() }).await?;
         loop {
             let (name, timeout) = match connection.receive().await? {
-                CheckerRequest::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
-                CheckerRequest::Refuse(refusal) => return Err(CheckerDisconnectReason::Refused(refusal)),
+                MessageToChecker::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
+                MessageToChecker::Refuse(refusal) => return Err(CheckerDisconnectReason::Refused(refusal)),
             };
             // Remember the check's name for reconnects. Omitting the name would be ambiguous if a reload added a second
             // check.
@@ -157,7 +157,7 @@ impl ExternalCheckRunner {
                 outcome = self.command.run(timeout) => outcome,
                 // vipd sends nothing during a run, so this read completes only if vipd has disconnected. Abandon the
                 // run, so that the checker can reconnect in time when vipd restarts.
-                ended = connection.receive::<CheckerRequest>() => {
+                ended = connection.receive::<MessageToChecker>() => {
                     return Err(ended.err().unwrap_or_else(|| io::Error::other("unexpected request")).into());
                 }
             };

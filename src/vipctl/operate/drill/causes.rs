@@ -42,7 +42,7 @@ const SERVICE: DrillFailureCause = DrillFailureCause {
 
 /// Additional facts about a move that help to explain its connection failures.
 #[derive(Clone, Copy, Default)]
-pub(super) struct DrillMoveConditions {
+pub(super) struct DrillFailureClues {
     /// Whether new connections still got no response after traffic had switched to the new routes.
     pub is_unreachable: bool,
     /// The cluster has reported that forwarding does not work for one of the move's members.
@@ -50,7 +50,7 @@ pub(super) struct DrillMoveConditions {
 }
 
 /// Returns the likely causes of the connection failures during one move.
-pub(super) fn of(seen: &DrillConnectionStats, circumstances: DrillMoveConditions) -> Vec<DrillFailureCause> {
+pub(super) fn of(seen: &DrillConnectionStats, circumstances: DrillFailureClues) -> Vec<DrillFailureCause> {
     // An unreachable member explains every other symptom too.
     if circumstances.is_unreachable {
         return vec![UNREACHABLE];
@@ -81,16 +81,16 @@ mod tests {
     #[test]
     fn each_symptom_has_its_cause() {
         let names = |seen, known| of(&seen, known).iter().map(|cause| cause.name).collect::<Vec<_>>();
-        let usual = DrillMoveConditions::default();
+        let usual = DrillFailureClues::default();
         let unanswered =
             || DrillConnectionStats { new_failed: 9, new_unanswered: 9, ..DrillConnectionStats::default() };
         assert_eq!(
-            names(DrillConnectionStats::default(), DrillMoveConditions { lacks_forwarding: true, ..usual }),
+            names(DrillConnectionStats::default(), DrillFailureClues { lacks_forwarding: true, ..usual }),
             [""; 0]
         );
         assert_eq!(names(unanswered(), usual), ["responses-dropped"]);
         assert_eq!(
-            names(unanswered(), DrillMoveConditions { is_unreachable: true, ..usual }),
+            names(unanswered(), DrillFailureClues { is_unreachable: true, ..usual }),
             ["member-unreachable"]
         );
         assert_eq!(
@@ -110,6 +110,6 @@ mod tests {
             ..DrillConnectionStats::default()
         };
         assert_eq!(names(hung(), usual), ["connection-tracking"]);
-        assert_eq!(names(hung(), DrillMoveConditions { lacks_forwarding: true, ..usual }), ["not-forwarded"]);
+        assert_eq!(names(hung(), DrillFailureClues { lacks_forwarding: true, ..usual }), ["not-forwarded"]);
     }
 }

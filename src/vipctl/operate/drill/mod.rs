@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::duration;
 use vipctl_common::error::{CliError, CliErrorKind};
@@ -84,7 +84,7 @@ struct DrillOutput<'a> {
 }
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: DrillArguments,
 ) -> Result<ExitCode, CliError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render;
@@ -13,7 +13,7 @@ use vipd_api::proto::{Move, Status, TransferLeaderRequest, TransferLeaderRespons
 use vipd_api::routes::elastic_ips_move;
 use vipd_model::{Vip, millis};
 
-use super::causes::{self, DrillFailureCause, DrillMoveConditions};
+use super::causes::{self, DrillFailureCause, DrillFailureClues};
 use super::clients::{DrillClients, DrillConnectionError, DrillConnectionStats, DrillFrontend};
 use crate::view;
 
@@ -31,7 +31,7 @@ pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct FailoverDrill<'a> {
-    pub client: &'a ClusterClient,
+    pub client: &'a VipctlAdminClient,
     pub output: OutputFormat,
     pub frontend: DrillFrontend,
     pub is_elastic_ip: bool,
@@ -127,7 +127,7 @@ impl FailoverDrill<'_> {
         // With zonal routing, `from` and `to` may each be a comma-separated list of members.
         let mut members = moved.from.iter().chain([&moved.to]).flat_map(|names| names.split(','));
         let lacks_forwarding = members.any(|name| self.without_forwarding.iter().any(|other| other == name));
-        causes::of(seen, DrillMoveConditions { is_unreachable, lacks_forwarding })
+        causes::of(seen, DrillFailureClues { is_unreachable, lacks_forwarding })
     }
 
     /// Waits until the new member responds on the Elastic IP, and returns that time in milliseconds. A broken

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::error::CliError;
 use vipctl_common::render::{self, TableColumn};
 use vipd_api::proto::{HistoryRequest, Move};
@@ -145,7 +145,7 @@ async fn keep_one_open(
 }
 
 /// Returns the moves, newest first, and whether the member that listed them has a majority.
-async fn history(client: &ClusterClient) -> Result<(Vec<Move>, bool), CliError> {
+async fn history(client: &VipctlAdminClient) -> Result<(Vec<Move>, bool), CliError> {
     let deadline = client.deadline();
     let mut session = client.connect(deadline).await?;
     let moves = session.history(HistoryRequest { limit: 0 }, deadline).await?.moves;
@@ -154,7 +154,7 @@ async fn history(client: &ClusterClient) -> Result<(Vec<Move>, bool), CliError> 
 
 /// Returns the moves that are not in `known`, and why some may be missing. The fault may have hit the asked member, and
 /// that must not cost the clients' figures.
-async fn moves_since(client: &ClusterClient, known: &[Move]) -> (Vec<Move>, Option<String>) {
+async fn moves_since(client: &VipctlAdminClient, known: &[Move]) -> (Vec<Move>, Option<String>) {
     let is_new = |one: &Move| !known.iter().any(|old| (&old.at, &old.to) == (&one.at, &one.to));
     match history(client).await {
         Ok((moves, has_majority)) => (

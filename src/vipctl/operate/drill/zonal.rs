@@ -15,7 +15,7 @@ use super::clients::DrillClients;
 use super::steps::{DrillLeg, FailoverDrill, LEAD_IN, LEAD_OUT, STATUS_INTERVAL, address_of, with_damage};
 use crate::order::{self, Order};
 use crate::signals::InterruptSignals;
-use crate::view::{self, FetchedStatus};
+use crate::view::{self, PartialClusterStatus};
 
 /// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
 /// short so that a pending drain cannot take effect after that undrain.
@@ -243,7 +243,9 @@ impl ZonalDrill<'_> {
         let mut session = None;
         loop {
             match view::look(self.drill.client, &mut session).await {
-                Ok(FetchedStatus { status, cluster_error: None }) if is_wanted(&status) => return status,
+                Ok(PartialClusterStatus { status, cluster_error: None }) if is_wanted(&status) => {
+                    return status;
+                }
                 Ok(_) | Err(_) => sleep(interval).await,
             }
         }

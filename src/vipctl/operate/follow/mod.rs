@@ -12,7 +12,7 @@ use clap::Args;
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
-use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_admin_client::{AdminSession, VipctlAdminClient};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{duration, json, render};
@@ -20,7 +20,7 @@ use vipd_api::proto::{HistoryRequest, Member, Status};
 use vipd_api::routes::is_zonal;
 use vipd_api::words::{HealthState, REASSIGNMENT, RouteState};
 
-use self::scripts::{NotifyCall, NotifyScripts};
+use self::scripts::{NotifyScriptCall, NotifyScripts};
 use self::states::{PastMove, VrrpObservation, VrrpState, VrrpStateTracker};
 
 /// The interval between two status requests. They are cheap, because the member answers from its own state.
@@ -74,7 +74,7 @@ pub struct FollowArguments {
 
 /// The JSON record for one state change.
 #[derive(Serialize)]
-struct StateChangeOutput<'a> {
+struct VrrpTransitionOutput<'a> {
     r#type: &'a str,
     name: &'a str,
     state: &'a str,
@@ -82,7 +82,7 @@ struct StateChangeOutput<'a> {
 }
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: FollowArguments,
 ) -> Result<ExitCode, CliError> {
@@ -97,7 +97,7 @@ pub async fn run(
     let scripts = scripts(&arguments)?;
     let (calls, waiting) = mpsc::channel(WAITING_MAX);
     tokio::spawn(scripts.run_all(waiting));
-    let follower = VrrpStateWatcher { client, output, calls, arguments };
+    let follower = NotifyScriptPoller { client, output, calls, arguments };
     tokio::select! {
         error = follower.follow() => Err(error),
         interrupted = tokio::signal::ctrl_c() => match interrupted {
@@ -124,22 +124,22 @@ fn scripts(arguments: &FollowArguments) -> Result<NotifyScripts, CliError> {
     Ok(scripts)
 }
 
-struct VrrpStateWatcher<'a> {
-    client: &'a ClusterClient,
+struct NotifyScriptPoller<'a> {
+    client: &'a VipctlAdminClient,
     output: OutputFormat,
-    calls: Sender<NotifyCall>,
+    calls: Sender<NotifyScriptCall>,
     arguments: FollowArguments,
 }
 
 /// The result of polling the member once.
-struct MemberPollResult {
+struct FollowPollResult {
     cluster: String,
     priority: u32,
     observation: VrrpObservation,
     moves: Vec<PastMove>,
 }
 
-impl VrrpStateWatcher<'_> {
+impl NotifyScriptPoller<'_> {
     /// Polls the member and reports its state changes. Returns only if a change can no longer be printed or queued.
     async fn follow(&self) -> CliError {
         let mut states = VrrpStateTracker::default();
@@ -197,7 +197,7 @@ impl VrrpStateWatcher<'_> {
         &self,
         session: &mut Option<AdminSession>,
         states: &VrrpStateTracker,
-    ) -> Result<MemberPollResult, CliError> {
+    ) -> Result<FollowPollResult, CliError> {
         if let Some(mut kept) = session.take()
             && let Ok(seen) = self.ask(&mut kept, states).await
         {
@@ -214,7 +214,7 @@ impl VrrpStateWatcher<'_> {
         &self,
         session: &mut AdminSession,
         states: &VrrpStateTracker,
-    ) -> Result<MemberPollResult, CliError> {
+    ) -> Result<FollowPollResult, CliError> {
         let deadline = self.client.short_deadline();
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
@@ -237,7 +237,7 @@ impl VrrpStateWatcher<'_> {
             Vec::new()
         };
         let priority = own.map_or(0, |member| member.priority);
-        Ok(MemberPollResult { cluster: status.cluster, priority, observation, moves })
+        Ok(FollowPollResult { cluster: status.cluster, priority, observation, moves })
     }
 
     /// Prints the state change, and queues its scripts.
@@ -247,7 +247,7 @@ impl VrrpStateWatcher<'_> {
             Some(group) => ("GROUP", group.as_str(), 0),
             None => ("INSTANCE", instance.as_deref().unwrap_or(cluster), priority),
         };
-        let change = StateChangeOutput { r#type: kind, name, state: state.into_str(), priority };
+        let change = VrrpTransitionOutput { r#type: kind, name, state: state.into_str(), priority };
         match self.output {
             // Use the same line format as keepalived's `notify_fifo`.
             OutputFormat::Table => console::print(&format!(
@@ -258,7 +258,7 @@ impl VrrpStateWatcher<'_> {
             OutputFormat::Json => console::print(&json::line(&change)?)?,
         }
         let arguments = [kind.to_owned(), name.to_owned(), state.into_str().to_owned(), priority.to_string()];
-        self.calls.send(NotifyCall { state, arguments }).await.map_err(|_| {
+        self.calls.send(NotifyScriptCall { state, arguments }).await.map_err(|_| {
             let next = "report this as a bug, and start vipctl follow again";
             CliError::new(CliErrorKind::Failed, "the scripts are no longer run", next)
         })

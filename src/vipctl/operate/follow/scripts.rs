@@ -27,7 +27,7 @@ struct NotifyScript {
 }
 
 /// A queued state change, with the four arguments that keepalived passes to a notify script.
-pub(super) struct NotifyCall {
+pub(super) struct NotifyScriptCall {
     pub state: VrrpState,
     pub arguments: [String; 4],
 }
@@ -92,8 +92,8 @@ impl NotifyScripts {
     }
 
     /// Runs the scripts for each change, one after the other.
-    pub(super) async fn run_all(self, mut waiting: Receiver<NotifyCall>) {
-        while let Some(NotifyCall { state, arguments }) = waiting.recv().await {
+    pub(super) async fn run_all(self, mut waiting: Receiver<NotifyScriptCall>) {
+        while let Some(NotifyScriptCall { state, arguments }) = waiting.recv().await {
             self.run(state, &arguments).await;
         }
     }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use serde::Deserialize;
 use tokio::time::timeout;
-use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_admin_client::{GlobalArguments, VipctlAdminClient};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::remote::SET_SSH;
 use vipctl_common::render::words;
@@ -100,7 +100,7 @@ impl Cluster {
 }
 
 async fn ask_endpoints(global: &GlobalArguments) -> Result<Status, CliError> {
-    let client = ClusterClient::new(global)?;
+    let client = VipctlAdminClient::new(global)?;
     let deadline = client.deadline();
     let status = client.connect(deadline).await?.status(deadline).await?;
     if !status.has_quorum() {

@@ -8,7 +8,7 @@ mod watch;
 use std::process::ExitCode;
 
 use clap::Args;
-use vipctl_admin_client::ClusterClient;
+use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::CliError;
 
@@ -58,7 +58,7 @@ pub struct StatusArguments {
 const OUTAGE_EXIT_CODE: u8 = 6;
 
 pub async fn run(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     output: OutputFormat,
     arguments: &StatusArguments,
 ) -> Result<ExitCode, CliError> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use vipctl_common::render::{self, TableColumn, TerminalWidth, TextStyle, clean, tone};
 use vipd_api::proto::{DeclaredPart, Member, Status};
-use vipd_model::{PartFault, ServicePartState};
+use vipd_model::{ServicePartFault, ServicePartState};
 
 use crate::fold;
 
@@ -27,7 +27,7 @@ enum BackendStatusCell {
         up: u64,
         total: Option<u64>,
     },
-    Lacking(PartFault),
+    Lacking(ServicePartFault),
 }
 
 /// How urgently an operator has to see a cell.
@@ -166,7 +166,7 @@ impl BackendStatusCell {
         let Some(part) = backends(member).find(|part| part.name == name) else { return Self::Undeclared };
         let total = part.servers.map(u64::from);
         match (part.state(), part.servers_up) {
-            (ServicePartState::Lacking(PartFault::Down), Some(0)) if total > Some(0) => {
+            (ServicePartState::Lacking(ServicePartFault::Down), Some(0)) if total > Some(0) => {
                 Self::Servers { up: 0, total }
             }
             (ServicePartState::Lacking(lack), _) => Self::Lacking(lack),

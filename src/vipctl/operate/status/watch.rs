@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
-use vipctl_admin_client::{AdminSession, ClusterClient};
+use vipctl_admin_client::{AdminSession, VipctlAdminClient};
 use vipctl_common::console::{self, OutputFormat};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::render::{LINE_MAX, TerminalWidth, TextStyle, clean, dash, tone};
@@ -16,7 +16,7 @@ use vipd_model::cut;
 
 use super::page;
 use crate::fold;
-use crate::view::{self, FetchedStatus};
+use crate::view::{self, PartialClusterStatus};
 
 // The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
 // member.
@@ -33,11 +33,11 @@ enum WatchOutputMode {
 
 /// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
 /// unreachable, shows the error and retries.
-pub(super) async fn run(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+pub(super) async fn run(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     reader::while_read(watch(client, output)).await
 }
 
-async fn watch(client: &ClusterClient, output: OutputFormat) -> Result<ExitCode, CliError> {
+async fn watch(client: &VipctlAdminClient, output: OutputFormat) -> Result<ExitCode, CliError> {
     let screen = match output {
         OutputFormat::Json => WatchOutputMode::JsonLines,
         OutputFormat::Table if console::on_a_terminal() => WatchOutputMode::Terminal,
@@ -83,7 +83,7 @@ impl LastPrintedStatus {
     fn show(
         &mut self,
         screen: &WatchOutputMode,
-        look: Result<FetchedStatus, CliError>,
+        look: Result<PartialClusterStatus, CliError>,
     ) -> Result<(), CliError> {
         match screen {
             WatchOutputMode::Terminal => {
@@ -103,7 +103,7 @@ impl LastPrintedStatus {
                 self.print_if_new(key, &line)
             }
             WatchOutputMode::JsonLines => match look {
-                Ok(FetchedStatus { status, .. }) => {
+                Ok(PartialClusterStatus { status, .. }) => {
                     self.print_if_new(json::line(&lasting(&status))?, &json::line(&status)?)
                 }
                 Err(error) => self.print_if_new(error.as_json(), &error.as_json()),
@@ -112,9 +112,9 @@ impl LastPrintedStatus {
     }
 
     /// Renders the status in `look`. If `look` is an error, renders the error followed by the last known status.
-    fn page(&mut self, look: Result<FetchedStatus, CliError>) -> String {
+    fn page(&mut self, look: Result<PartialClusterStatus, CliError>) -> String {
         match look {
-            Ok(FetchedStatus { status, .. }) => {
+            Ok(PartialClusterStatus { status, .. }) => {
                 let page = page::text(&status);
                 self.last = Some(status);
                 page

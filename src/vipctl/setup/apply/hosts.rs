@@ -21,7 +21,7 @@ use vipd_model::{Name, ReleaseVersion};
 use super::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
 use super::step::{Action, Call, Step};
 use crate::init::departures::HostDeparture;
-use crate::init::directory::{AWS_SCRIPT, ClusterDirectory};
+use crate::init::directory::{AWS_SCRIPT, InitOutputDirectory};
 use crate::install::{CONFIGURATION, RECORD};
 
 /// How long a login may take, including ssh's questions to the user. ssh itself waits forever for a host that hangs.
@@ -90,7 +90,7 @@ async fn log_in(address: Ipv4Addr, limit: Duration) -> Result<SshHost, SshError>
 
 impl Hosts {
     /// Logs in at one host after the other, because ssh may ask the user about a host's key.
-    pub(super) async fn log_in(directory: &ClusterDirectory, wanted: &Wanted) -> Self {
+    pub(super) async fn log_in(directory: &InitOutputDirectory, wanted: &Wanted) -> Self {
         let mut logins = BTreeMap::new();
         for host in wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)) {
             logins.insert(host.address, log_in(host.address, LOGIN_TIMEOUT).await);
@@ -119,7 +119,7 @@ impl Hosts {
 
     pub(super) async fn look(
         &mut self,
-        directory: &ClusterDirectory,
+        directory: &InitOutputDirectory,
         wanted: &Wanted,
         done: Vec<Step>,
     ) -> Seen {
@@ -156,7 +156,7 @@ impl Hosts {
     }
 
     /// Also returns the socket of the host's present `vipd.toml`.
-    async fn sight(&self, host: &BlueprintHost, directory: &ClusterDirectory) -> (Sight, Option<PathBuf>) {
+    async fn sight(&self, host: &BlueprintHost, directory: &InitOutputDirectory) -> (Sight, Option<PathBuf>) {
         let config = match directory.blueprint().check(&host.name) {
             Ok(config) => config,
             Err(error) => return (refusal(CliError::bug(error)), None),
@@ -190,7 +190,7 @@ impl Hosts {
     async fn dry_run(
         &self,
         host: &BlueprintHost,
-        directory: &ClusterDirectory,
+        directory: &InitOutputDirectory,
     ) -> Result<(DryRun, bool), Sight> {
         let attempt = async |options: &str| {
             let call = Call::install(host, &format!("--replace-all {options} --dry-run -o json"));
@@ -212,7 +212,7 @@ impl Hosts {
         Err(refusal(CliError::new(CliErrorKind::Refused, failure.cause, failure.next)))
     }
 
-    async fn daemon(&self, address: Ipv4Addr, directory: &ClusterDirectory) -> Daemon {
+    async fn daemon(&self, address: Ipv4Addr, directory: &InitOutputDirectory) -> Daemon {
         let Ok(reply) = self.ask(&Call::new(address, "vipctl status -o json"), directory).await else {
             return Daemon::Absent;
         };
@@ -228,7 +228,7 @@ impl Hosts {
     }
 
     /// Runs a command that changes nothing. So it is safe to repeat after a lost connection.
-    async fn ask(&self, call: &Call, directory: &ClusterDirectory) -> Result<SshCommandResult, SshError> {
+    async fn ask(&self, call: &Call, directory: &InitOutputDirectory) -> Result<SshCommandResult, SshError> {
         let (remote, words) = (self.remote(call.address)?, self.words(call));
         let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
         match remote.run(&words, &input).await {
@@ -240,14 +240,14 @@ impl Hosts {
     pub(super) async fn run(
         &self,
         call: &Call,
-        directory: &ClusterDirectory,
+        directory: &InitOutputDirectory,
     ) -> Result<SshCommandResult, SshError> {
         let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
         self.remote(call.address)?.run_aloud(&self.words(call), &input).await
     }
 
     /// Returns the line that a user would type for `action`.
-    pub(super) fn line(&self, action: &Action, directory: &ClusterDirectory) -> String {
+    pub(super) fn line(&self, action: &Action, directory: &InitOutputDirectory) -> String {
         match action {
             Action::Renew(name) => format!("{} --renew {name}", directory.init_command()),
             Action::Aws(None) => format!("sh {}", directory.word(AWS_SCRIPT)),
@@ -256,7 +256,7 @@ impl Hosts {
         }
     }
 
-    pub(super) fn line_of(&self, call: &Call, directory: &ClusterDirectory) -> String {
+    pub(super) fn line_of(&self, call: &Call, directory: &InitOutputDirectory) -> String {
         let input =
             call.bundle.as_ref().map(|name| format!(" < {}", directory.word(&format!("{name}.bundle"))));
         let remote = self.remote(call.address).cloned().unwrap_or_else(|_| SshHost::untried(call.address));

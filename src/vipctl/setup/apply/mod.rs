@@ -31,7 +31,7 @@ use self::hosts::Hosts;
 use self::obstacle::Advice;
 use self::state::{Seen, Wanted};
 use self::step::{Action, Step};
-use crate::init::directory::{self, ClusterDirectory};
+use crate::init::directory::{self, InitOutputDirectory};
 
 /// Put the files of vipctl init in force, in AWS and on every host
 ///
@@ -67,13 +67,13 @@ struct Page<'a> {
 }
 
 struct Run {
-    directory: ClusterDirectory,
+    directory: InitOutputDirectory,
     hosts: Hosts,
     output: OutputFormat,
 }
 
 pub async fn run(arguments: &Arguments, output: OutputFormat) -> Result<ExitCode, CliError> {
-    let mut directory = ClusterDirectory::open(&directory::find(arguments.dir.as_deref(), None))?;
+    let mut directory = InitOutputDirectory::open(&directory::find(arguments.dir.as_deref(), None))?;
     let mut wanted = Wanted::of(&directory, &arguments.skip)?;
     if !arguments.dry_run {
         // An interrupted `init` may have left a certificate in a bundle alone. No host may get one that cannot be revoked.
@@ -165,7 +165,7 @@ impl Run {
 }
 
 impl Wanted {
-    fn of(directory: &ClusterDirectory, skipped: &[Name]) -> Result<Self, CliError> {
+    fn of(directory: &InitOutputDirectory, skipped: &[Name]) -> Result<Self, CliError> {
         let blueprint = directory.blueprint();
         let wanted = Self {
             hosts: blueprint.hosts.clone(),

@@ -13,7 +13,7 @@ use super::state::{Cluster, Member, Seen, Sight, Wanted};
 use super::step::{Call, Step};
 use crate::certs::files::{CA_KEY, CRL, RECORD};
 use crate::init::added::AwsProvisioningState;
-use crate::init::directory::{APPLY_SCRIPT, ClusterDirectory};
+use crate::init::directory::{APPLY_SCRIPT, InitOutputDirectory};
 
 /// The options of `vipctl install` that its refusals advise. `apply` never passes one on, because each loses something
 /// or concerns one host.
@@ -62,7 +62,7 @@ pub(super) struct Advice<'a> {
     pub wanted: &'a Wanted,
     pub seen: &'a Seen,
     pub hosts: &'a Hosts,
-    pub directory: &'a ClusterDirectory,
+    pub directory: &'a InitOutputDirectory,
 }
 
 impl Advice<'_> {

@@ -13,7 +13,7 @@ use vipd_transport::tls::{AccessRole, CertificateIdentity};
 
 use super::ca::CertificateAuthority;
 use super::files::{CA_CERT, RECORD, days_left, make_key_dir, write_pair};
-use super::record::IssuanceRecord;
+use super::record::IssuedCertificateRegistry;
 
 /// Issue a certificate and its key
 ///
@@ -89,7 +89,7 @@ pub(crate) fn run(arguments: &CertsIssueArguments, output: OutputFormat) -> Resu
     let cert = out.join(format!("{stem}.pem"));
     let key_file = out.join(format!("{stem}.key"));
     write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
-    let record = IssuanceRecord::read(&arguments.dir, &ca.certificate);
+    let record = IssuedCertificateRegistry::read(&arguments.dir, &ca.certificate);
     if let Err(error) = record.and_then(|mut record| record.add(&identity, &pair.cert)) {
         let warning = format!("{error}. Keep {}: revoking this certificate needs the file", cert.display());
         console::complain(&format!("warning: {}\n", render::clean(&warning)));

@@ -100,7 +100,7 @@ pub(crate) fn serial_text(serial: &[u8]) -> String {
     serial.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }
 
-pub(crate) struct IssuanceRecord {
+pub(crate) struct IssuedCertificateRegistry {
     dir: PathBuf,
     /// The certificates of the directory's CA, the latest last.
     certificates: Vec<IssuedCertificate>,
@@ -108,7 +108,7 @@ pub(crate) struct IssuanceRecord {
     foreign: Vec<IssuedCertificate>,
 }
 
-impl IssuanceRecord {
+impl IssuedCertificateRegistry {
     /// Reads the record in `dir`, and adds the certificates of which `dir` only has a file. Versions before 0.11 keep no
     /// record.
     pub(crate) fn read(dir: &Path, ca: &CaCertificate) -> Result<Self, CliError> {

@@ -18,7 +18,7 @@ use vipd_transport::tls::{CrlEntry, describe, describe_lists, revoked};
 
 use super::ca::CertificateAuthority;
 use super::files::{CRL, days_left, failed, moment};
-use super::record::{IssuanceRecord, IssuedCertificate};
+use super::record::{IssuedCertificate, IssuedCertificateRegistry};
 
 const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 
@@ -55,7 +55,7 @@ struct CertsRevokeOutput {
 pub(crate) fn run(arguments: &CertsRevokeArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let dir = &arguments.dir;
     let ca = CertificateAuthority::read(dir)?;
-    let record = IssuanceRecord::read(dir, &ca.certificate)?;
+    let record = IssuedCertificateRegistry::read(dir, &ca.certificate)?;
     let leaves = match &arguments.files[..] {
         [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
             of_holder(&record, &format!("{} {}", role.display(), name.display()), dir)?
@@ -140,7 +140,11 @@ fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-fn of_holder(record: &IssuanceRecord, wanted: &str, dir: &Path) -> Result<Vec<IssuedCertificate>, CliError> {
+fn of_holder(
+    record: &IssuedCertificateRegistry,
+    wanted: &str,
+    dir: &Path,
+) -> Result<Vec<IssuedCertificate>, CliError> {
     let found = record.of(wanted);
     if !found.is_empty() {
         return Ok(found.into_iter().cloned().collect());
@@ -223,7 +227,7 @@ pub(crate) fn empty_list(ca: &CertificateAuthority) -> Result<String, CliError> 
 /// result has the lowest number, so that a member drops it as soon as it has the whole list.
 pub(crate) fn list_without_members(
     ca: &CertificateAuthority,
-    record: &IssuanceRecord,
+    record: &IssuedCertificateRegistry,
     all: &[CrlEntry],
 ) -> Result<Option<String>, CliError> {
     let mut members = record.certificates().to_vec();

@@ -23,7 +23,7 @@ use super::{elastic, zonal};
 /// comes first.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
-pub(super) struct CompletedSetup {
+pub(super) struct DiscoveredClusterSetup {
     pub setup: ClusterSetup,
     /// `None` if nothing had to be looked up in AWS.
     pub vpc: Option<DiscoveredVpc>,
@@ -38,7 +38,7 @@ impl ClusterSetup {
         last: Option<&Self>,
         arguments: &InitArguments,
         file: Option<&ClusterDescriptionFile>,
-    ) -> Result<CompletedSetup, CliError> {
+    ) -> Result<DiscoveredClusterSetup, CliError> {
         self.take_options(arguments);
         let new = self.take_hosts(arguments)?;
         check_size(self.blueprint.hosts.len() + new.len()).map_err(|fault| locate(fault, file))?;
@@ -79,7 +79,7 @@ impl ClusterSetup {
                     .to_owned(),
             );
         }
-        Ok(CompletedSetup { setup: self, vpc, warnings })
+        Ok(DiscoveredClusterSetup { setup: self, vpc, warnings })
     }
 
     /// Adds the settings that only a new cluster gets. They are not vipd's defaults, because they need a permission that

@@ -24,7 +24,7 @@ pub(crate) const APPLY_SCRIPT: &str = "apply.sh";
 pub(crate) const AWS_SCRIPT: &str = "aws.sh";
 
 /// A directory whose files all come from one complete run of `init`.
-pub(crate) struct ClusterDirectory {
+pub(crate) struct InitOutputDirectory {
     pub path: PathBuf,
     run: InitRunRecord,
     pki: ClusterPki,
@@ -40,7 +40,7 @@ pub(crate) struct NewestCertificate {
     pub replaces: Vec<String>,
 }
 
-impl ClusterDirectory {
+impl InitOutputDirectory {
     /// Fails if an edit, a revocation or a pull has changed the directory since the last `init`.
     pub(crate) fn open(dir: &Path) -> Result<Self, CliError> {
         let init = format!("run vipctl init --dir {}", shell_word(&dir.to_string_lossy()));

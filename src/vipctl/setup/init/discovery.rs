@@ -20,13 +20,13 @@ const INCLUDE_MANAGED: &str = "--include-managed-resources";
 
 /// Optional overrides for the AWS CLI's default region and profile.
 #[derive(Clone)]
-pub(super) struct AwsCli {
+pub(super) struct AwsCliOverrides {
     pub region: Option<String>,
     pub profile: Option<String>,
 }
 
 pub(super) struct DiscoveredVpc {
-    cli: AwsCli,
+    cli: AwsCliOverrides,
     pub id: String,
     pub region: Option<String>,
     /// The AWS account that owns the route tables.
@@ -130,7 +130,7 @@ struct Ec2TableAssociation {
 }
 
 /// The primary address of an instance.
-pub(super) fn address_of(instance: &str, cli: &AwsCli) -> Result<Ipv4Addr, CliError> {
+pub(super) fn address_of(instance: &str, cli: &AwsCliOverrides) -> Result<Ipv4Addr, CliError> {
     let filter = format!("Name=attachment.instance-id,Values={instance}");
     let interfaces: Vec<Ec2Interface> = describe(cli, "network-interfaces", &[filter], "NetworkInterfaces")?;
     let primary = interfaces.iter().find(|interface| interface.is_primary_of(instance));
@@ -144,7 +144,7 @@ pub(super) fn address_of(instance: &str, cli: &AwsCli) -> Result<Ipv4Addr, CliEr
 }
 
 /// A host to look for in EC2.
-pub(super) struct HostLookup {
+pub(super) struct Ec2HostQuery {
     pub address: Ipv4Addr,
     /// A witness may be outside the VPC.
     pub is_witness: bool,
@@ -152,7 +152,7 @@ pub(super) struct HostLookup {
     pub may_be_gone: bool,
 }
 
-impl HostLookup {
+impl Ec2HostQuery {
     fn is_gone(&self, interfaces: &[Ec2Interface]) -> bool {
         let exists = interfaces.iter().any(|one| one.has_primary(self.address));
         // If no host exists, the region or the account is probably wrong.
@@ -161,7 +161,11 @@ impl HostLookup {
 }
 
 /// Finds the VPC of these hosts.
-pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Result<DiscoveredVpc, CliError> {
+pub(super) fn find(
+    hosts: &[Ec2HostQuery],
+    vpc: Option<&str>,
+    cli: &AwsCliOverrides,
+) -> Result<DiscoveredVpc, CliError> {
     let addresses: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
@@ -185,7 +189,7 @@ pub(super) fn find(hosts: &[HostLookup], vpc: Option<&str>, cli: &AwsCli) -> Res
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
     let cidrs: BTreeSet<IpNet> = local.filter_map(Ec2Route::destination).collect();
     let region = zones.values().find_map(|zone| Some(region_of_zone(zone)?.to_owned()));
-    let cli = AwsCli { region: region.or_else(|| cli.region.clone()), ..cli.clone() };
+    let cli = AwsCliOverrides { region: region.or_else(|| cli.region.clone()), ..cli.clone() };
     Ok(DiscoveredVpc {
         id,
         region: cli.region.clone(),
@@ -303,7 +307,7 @@ fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Ec2Interface]) -> Res
     Err(CliError::new(CliErrorKind::Usage, cause, next))
 }
 
-impl AwsCli {
+impl AwsCliOverrides {
     pub(super) fn options(&self) -> Vec<String> {
         let options = [("--region", &self.region), ("--profile", &self.profile)].into_iter();
         options.filter_map(|(option, value)| Some([option.to_owned(), value.clone()?])).flatten().collect()
@@ -350,7 +354,7 @@ impl Ec2Route {
 }
 
 fn describe<T: DeserializeOwned>(
-    cli: &AwsCli,
+    cli: &AwsCliOverrides,
     what: &str,
     filters: &[String],
     query: &str,

@@ -29,7 +29,7 @@ impl InternetExposure {
             Ok(subnets) => (subnets, None),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let affected = AffectedInterfaces { setup, interfaces, subnets };
+        let affected = SecurityGroupInterfaces { setup, interfaces, subnets };
         let mut ipv4 = affected.reasons("a public address", Ec2Interface::has_public_ipv4, |subnet| {
             subnet.map_public_ip_on_launch
         });
@@ -50,13 +50,13 @@ impl InternetExposure {
 }
 
 /// The interfaces in the security groups that `aws.sh` changes.
-struct AffectedInterfaces<'a> {
+struct SecurityGroupInterfaces<'a> {
     setup: &'a ClusterSetup,
     interfaces: Vec<Ec2Interface>,
     subnets: Vec<Subnet>,
 }
 
-impl AffectedInterfaces<'_> {
+impl SecurityGroupInterfaces<'_> {
     /// Returns a reason for each interface that `has` an address of this `kind`, or whose subnet `assigns` one.
     fn reasons(
         &self,

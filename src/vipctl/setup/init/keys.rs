@@ -55,16 +55,16 @@ impl NewKeyReason {
 }
 
 #[derive(Serialize)]
-pub(super) struct IssuedKey {
+pub(super) struct KeyIssuanceNotice {
     pub role: &'static str,
     pub name: Name,
     pub reason: NewKeyReason,
 }
 
 /// The holders that `--renew` names.
-pub(super) struct KeyRenewals(Vec<Name>);
+pub(super) struct RequestedKeyRenewals(Vec<Name>);
 
-impl KeyRenewals {
+impl RequestedKeyRenewals {
     /// `asked` is empty for a bare `--renew`, which means everybody.
     pub(super) fn new(
         asked: Option<&[Name]>,
@@ -97,7 +97,7 @@ impl KeyRenewals {
 pub(super) struct ProvisionedKeys {
     /// The certificate and the key for each bundle that gets them.
     pub bundled: BTreeMap<Name, CertificateWithKey>,
-    pub issued: Vec<IssuedKey>,
+    pub issued: Vec<KeyIssuanceNotice>,
     pub warnings: Vec<String>,
 }
 
@@ -107,7 +107,7 @@ impl ProvisionedKeys {
         pki: &mut ClusterPki,
         blueprint: &ClusterBlueprint,
         history: &InitHistory,
-        renewals: &KeyRenewals,
+        renewals: &RequestedKeyRenewals,
     ) -> Result<Self, CliError> {
         let mut keys = Self::default();
         for host in &blueprint.hosts {
@@ -139,7 +139,7 @@ impl ProvisionedKeys {
         pki: &mut ClusterPki,
         host: &BlueprintHost,
         history: &InitHistory,
-        renewals: &KeyRenewals,
+        renewals: &RequestedKeyRenewals,
     ) -> Result<(), CliError> {
         let name = &host.name;
         let mut pair = latest_from_bundle(pki, name);
@@ -187,7 +187,7 @@ impl ProvisionedKeys {
         reason: NewKeyReason,
     ) -> Result<CertificateWithKey, CliError> {
         let pair = pki.issue(role, name, &format!("{name} needs a key, because {}", reason.text()))?;
-        self.issued.push(IssuedKey { role: role.into_str(), name: name.clone(), reason });
+        self.issued.push(KeyIssuanceNotice { role: role.into_str(), name: name.clone(), reason });
         Ok(pair)
     }
 
@@ -207,7 +207,7 @@ fn reason_for_member(
     pki: &ClusterPki,
     host: &BlueprintHost,
     history: &InitHistory,
-    renewals: &KeyRenewals,
+    renewals: &RequestedKeyRenewals,
 ) -> Option<NewKeyReason> {
     if history.is_new(host) {
         return Some(NewKeyReason::New);

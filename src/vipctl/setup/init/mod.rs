@@ -41,13 +41,13 @@ use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::shell::shell_word;
 
-use self::completion::CompletedSetup;
+use self::completion::DiscoveredClusterSetup;
 use self::departures::HostDepartures;
 use self::description::ClusterDescriptionFile;
 use self::directory::{APPLY_SCRIPT, has_ca};
 use self::filter::HaproxyClientFilter;
 use self::history::InitHistory;
-use self::keys::{KeyRenewals, ProvisionedKeys};
+use self::keys::{ProvisionedKeys, RequestedKeyRenewals};
 use self::page::{InitOutput, RevokedCertificate};
 use self::setup::ClusterSetup;
 use self::survey::{VpcSurvey, read_vpc, survey};
@@ -58,9 +58,12 @@ pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, 
     let dir = &directory::find(arguments.dir.as_deref(), arguments.cluster.as_ref());
     let dir_word = &shell_word(&dir.to_string_lossy());
     let mut history = InitHistory::read(dir)?;
-    let UpdatedClusterDescription { completed: CompletedSetup { setup, vpc, mut warnings }, text, listed } =
-        describe(dir, &history, arguments)?;
-    let renewals = KeyRenewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
+    let UpdatedClusterDescription {
+        completed: DiscoveredClusterSetup { setup, vpc, mut warnings },
+        text,
+        listed,
+    } = describe(dir, &history, arguments)?;
+    let renewals = RequestedKeyRenewals::new(arguments.renew.as_deref(), dir, &setup.blueprint)?;
     history.compare(dir, listed.as_ref(), &setup);
     departures::check(dir, &history, &setup.blueprint)?;
     let last = history.last.as_ref().map(|run| &run.setup);
@@ -108,7 +111,7 @@ pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, 
 }
 
 struct UpdatedClusterDescription {
-    completed: CompletedSetup,
+    completed: DiscoveredClusterSetup,
     /// The new text of `group.toml`.
     text: String,
     /// The cluster as the files have described it, without the arguments. `None` if there is no `group.toml`.

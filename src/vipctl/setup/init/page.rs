@@ -8,8 +8,8 @@ use vipd_config::ConfigKeyChange;
 use vipd_model::{Name, RoutingMode};
 
 use super::groups::SecurityGroupReview;
-use super::keys::IssuedKey;
-use super::setup::{ClusterSetup, RouteTableHome};
+use super::keys::KeyIssuanceNotice;
+use super::setup::{ClusterSetup, RouteTableHomeZone};
 use crate::certs::record::IssuedCertificate;
 
 #[derive(Serialize)]
@@ -25,7 +25,7 @@ pub(super) struct InitOutput<'a> {
     /// The configuration keys that have changed since the last run.
     pub changes: Vec<ConfigKeyChange>,
     /// The keys that this run has issued.
-    pub issued: &'a [IssuedKey],
+    pub issued: &'a [KeyIssuanceNotice],
     /// The members whose bundles have no key, so that their hosts keep their own.
     pub keyless: Vec<Name>,
     /// The members whose former hosts' certificates this run has revoked.
@@ -77,7 +77,7 @@ fn summary(page: &InitOutput<'_>) -> String {
     ];
     let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
     let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
-    for (table, RouteTableHome { zone, member }) in &setup.homes {
+    for (table, RouteTableHomeZone { zone, member }) in &setup.homes {
         lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
     }
     for host in &blueprint.hosts {
@@ -135,7 +135,7 @@ fn key_lines(page: &InitOutput<'_>) -> Vec<String> {
     if !page.revoked.is_empty() {
         lines.push(format!("{:14}apply.sh puts that in force", ""));
     }
-    for IssuedKey { role, name, reason } in page.issued {
+    for KeyIssuanceNotice { role, name, reason } in page.issued {
         lines.push(format!("{:14}for the {role} {name}, because {}", "new key", reason.text()));
     }
     if !page.keyless.is_empty() {

@@ -10,7 +10,7 @@ use vipd_transport::tls::{AccessRole, CertificateIdentity, CrlEntry};
 
 use crate::certs::ca::{CaCertificate, CertificateAuthority, CertificateWithKey};
 use crate::certs::files::{CRL, days_left};
-use crate::certs::record::{IssuanceRecord, IssuedCertificate, serial_text};
+use crate::certs::record::{IssuedCertificate, IssuedCertificateRegistry, serial_text};
 use crate::certs::revoke;
 
 pub(super) struct ClusterPki {
@@ -19,7 +19,7 @@ pub(super) struct ClusterPki {
     cluster: Name,
     /// The CA with its key, or the reason why the key cannot be used.
     signer: Result<CertificateAuthority, CliError>,
-    record: IssuanceRecord,
+    record: IssuedCertificateRegistry,
     revoked: Vec<CrlEntry>,
     /// The certificates that are issued, and not in the record yet.
     unrecorded: Vec<(CertificateIdentity, String)>,
@@ -29,7 +29,7 @@ impl ClusterPki {
     /// Reads the CA in `dir`. Creates its revocation list if that is missing.
     pub(super) fn open(dir: &Path, cluster: &Name) -> Result<Self, CliError> {
         let ca = CaCertificate::read(dir)?;
-        let record = IssuanceRecord::read(dir, &ca)?;
+        let record = IssuedCertificateRegistry::read(dir, &ca)?;
         let list = dir.join(CRL);
         let revoked = revoke::entries(&list)?;
         let pki = Self {

@@ -11,7 +11,7 @@ use vipd_config::bundle::{BlueprintHost, ClusterBlueprint};
 use vipd_model::{Name, RouteTableId};
 
 use super::cidr::Cidr;
-use super::discovery::{self, AwsCli, DiscoveredVpc, HostLookup};
+use super::discovery::{self, AwsCliOverrides, DiscoveredVpc, Ec2HostQuery};
 
 /// The longest prefix that leaves room for a VPC's id in the 64 characters of a role's name.
 const NAME_MAX: usize = 42;
@@ -44,14 +44,14 @@ pub(super) struct ClusterSetup {
     /// The home zone and member of each route table, for zonal routing. A table has an entry only if all its subnets
     /// are in one zone and that zone has a member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub homes: BTreeMap<RouteTableId, RouteTableHome>,
+    pub homes: BTreeMap<RouteTableId, RouteTableHomeZone>,
 }
 
 /// The zone that contains all subnets of a route table, and a member in that zone. `aws.sh` points the table's new
 /// routes to this member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct RouteTableHome {
+pub(super) struct RouteTableHomeZone {
     pub zone: String,
     pub member: Name,
 }
@@ -81,8 +81,8 @@ impl ClusterSetup {
         self.clients.iter().map(|cidr| cidr.0).chain(self.opened()).collect()
     }
 
-    pub(super) fn cli(&self) -> AwsCli {
-        AwsCli { region: self.region.clone(), profile: self.profile.clone() }
+    pub(super) fn cli(&self) -> AwsCliOverrides {
+        AwsCliOverrides { region: self.region.clone(), profile: self.profile.clone() }
     }
 
     /// Reads the VPC of the cluster's hosts.
@@ -101,7 +101,7 @@ impl ClusterSetup {
         for (address, is_witness) in all {
             let is_member =
                 last.is_some_and(|last| last.blueprint.hosts.iter().any(|host| host.address == address));
-            lookups.push(HostLookup { address, is_witness, may_be_gone: is_member });
+            lookups.push(Ec2HostQuery { address, is_witness, may_be_gone: is_member });
         }
         let mut vpc = discovery::find(&lookups, self.vpc.as_deref(), &self.cli())?;
         let own = format!("{}-{}", aws_name(&self.blueprint), vpc.id);

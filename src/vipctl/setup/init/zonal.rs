@@ -3,7 +3,7 @@
 use vipd_config::bundle::BlueprintHost;
 
 use super::discovery::DiscoveredVpc;
-use super::setup::{ClusterSetup, RouteTableHome};
+use super::setup::{ClusterSetup, RouteTableHomeZone};
 
 /// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
 pub(super) fn find_homes(setup: &mut ClusterSetup, vpc: &DiscoveredVpc) -> Vec<String> {
@@ -30,7 +30,7 @@ pub(super) fn find_homes(setup: &mut ClusterSetup, vpc: &DiscoveredVpc) -> Vec<S
                 let is_local = |host: &&BlueprintHost| !host.is_witness && vpc.zones.get(&host.address).is_some_and(|own| own == zone);
                 match blueprint.hosts.iter().find(is_local) {
                     Some(host) => {
-                        setup.homes.insert(table.clone(), RouteTableHome { zone: zone.to_owned(), member: host.name.clone() });
+                        setup.homes.insert(table.clone(), RouteTableHomeZone { zone: zone.to_owned(), member: host.name.clone() });
                     }
                     None => warnings.push(format!(
                         "the clients of {table} will cross zones, because no member in {zone} has HAProxy: add one there"

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vipctl_admin_client::gate::{self, InServiceQuery};
-use vipctl_admin_client::{ClusterClient, GlobalArguments};
+use vipctl_admin_client::{GlobalArguments, VipctlAdminClient};
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_api::proto::Status;
@@ -19,7 +19,7 @@ const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
 /// A handle to the local vipd. It exists only if vipd is running and has joined a cluster.
 pub(super) struct RunningDaemon {
-    client: ClusterClient,
+    client: VipctlAdminClient,
     status: Status,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> R
 /// Polls until the in-service check has passed continuously for `period`. Failed checks are retried until `limit` has
 /// elapsed.
 async fn wait(
-    client: &ClusterClient,
+    client: &VipctlAdminClient,
     question: InServiceQuery,
     limit: Duration,
     period: Duration,
@@ -87,7 +87,7 @@ async fn wait(
     }
 }
 
-fn client(config: &Config) -> Result<ClusterClient, CliError> {
+fn client(config: &Config) -> Result<VipctlAdminClient, CliError> {
     let Some(socket) = &config.admin_socket else {
         let cause = "vipd is installed, but --wait cannot ask it, because admin.socket is switched off";
         return Err(CliError::new(
@@ -96,7 +96,7 @@ fn client(config: &Config) -> Result<ClusterClient, CliError> {
             "run vipctl in-service --wait 2m over the network",
         ));
     };
-    ClusterClient::new(&GlobalArguments {
+    VipctlAdminClient::new(&GlobalArguments {
         endpoints: vec![format!("unix:{}", socket.display())],
         ca: None,
         cert: None,

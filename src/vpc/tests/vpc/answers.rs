@@ -32,7 +32,7 @@ async fn a_swap_sends_the_right_fields() {
 
     fake.answer(|_| xml("<CreateRouteResponse><return>true</return></CreateRouteResponse>"));
     let mut create = swap();
-    create.action = SwapAction::Create;
+    create.action = RouteSwapAction::Create;
     create.route =
         RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "fd00:77::10/128".parse().unwrap() };
     assert_eq!(ec2.swap(create, permit, gate).await, done);

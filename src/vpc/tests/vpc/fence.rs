@@ -2,7 +2,7 @@
 
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns};
 use tokio::sync::Semaphore;
-use vipd_engine::decide::FencingReason;
+use vipd_engine::decide::GateRefusalReason;
 use vipd_vpc::CloudError;
 use vipd_vpc::pool::Ec2ConnectionPool;
 
@@ -45,7 +45,7 @@ async fn f_a_a_closed_gate_opens_not_even_a_connection() {
     let ec2 = ec2(&fake);
     let (permit, gate) = open();
     gate.set(None);
-    assert_eq!(ec2.swap(swap(), permit, gate).await, SwapOutcome::Fenced(FencingReason::Closed));
+    assert_eq!(ec2.swap(swap(), permit, gate).await, SwapOutcome::Fenced(GateRefusalReason::Closed));
     assert_eq!(fake.connections(), 0);
     // The same server does see what is not fenced.
     assert!(matches!(try_swap(&ec2).await, SwapOutcome::Done { .. }));
@@ -58,9 +58,9 @@ async fn f_a_no_byte_leaves_once_the_gate_has_closed_behind_a_slow_connect() {
     let newer = Permit::for_tests(Term(8), Epoch(99), far());
     let ended = Permit::for_tests(Term(7), Epoch(93), clock::now());
     for (now_open, why) in [
-        (None, FencingReason::Closed),
-        (Some(newer), FencingReason::Superseded),
-        (Some(ended), FencingReason::LeaseOver),
+        (None, GateRefusalReason::Closed),
+        (Some(newer), GateRefusalReason::Superseded),
+        (Some(ended), GateRefusalReason::LeaseOver),
     ] {
         let fake = Fake::start(|_| xml(REPLACED)).await;
         let (ec2, dns) = slow(&fake, Duration::from_secs(10));

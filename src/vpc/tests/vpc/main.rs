@@ -26,7 +26,7 @@ use vipd_engine::decide::{Gate, Permit};
 use vipd_model::{Epoch, RouteKey, Term, Time};
 use vipd_runtime::clock;
 use vipd_vpc::ec2::Ec2Client;
-use vipd_vpc::{Cloud, Ec2RequestStamp, RouteSwap, SwapAction, SwapOutcome};
+use vipd_vpc::{Cloud, Ec2RequestStamp, RouteSwap, RouteSwapAction, SwapOutcome};
 
 const REPLACED: &str = "<ReplaceRouteResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">\
     <requestId>req-1</requestId><return>true</return></ReplaceRouteResponse>";
@@ -75,7 +75,7 @@ fn ec2(fake: &Fake) -> Ec2Client {
 fn swap() -> RouteSwap {
     let route =
         RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
-    RouteSwap { route, eni: "eni-0a".parse().unwrap(), action: SwapAction::Replace }
+    RouteSwap { route, eni: "eni-0a".parse().unwrap(), action: RouteSwapAction::Replace }
 }
 
 fn far() -> Time {

@@ -13,7 +13,7 @@ pub(crate) const MAX_LOG_LAG: u64 = 64;
 
 /// What the target of a handover is needed for. [`PlacementFacts::tolerates`] says what follows from that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum SuccessorFilter {
+pub(crate) enum HandoverPurpose {
     /// It is to change the routes and to serve the clients.
     ServingOwner,
     /// Like `ServingOwner`, but an operator has named the member.
@@ -39,7 +39,7 @@ pub(crate) fn excessive_lag(raft: &RaftView, applied: u64) -> Option<u64> {
 
 impl PlacementFacts<'_> {
     /// Returns the reason why `filter` excludes the member `name`, if any.
-    pub(crate) fn refusal(&self, name: &Name, filter: &SuccessorFilter) -> Option<RequestRefusal> {
+    pub(crate) fn refusal(&self, name: &Name, filter: &HandoverPurpose) -> Option<RequestRefusal> {
         match self.members.get(name) {
             Some(member) => self.refusal_of(member, filter),
             None => Some(RequestRefusal::UnknownMember(name.clone())),
@@ -49,9 +49,9 @@ impl PlacementFacts<'_> {
     pub(crate) fn refusal_of(
         &self,
         member: &MemberState<'_>,
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
     ) -> Option<RequestRefusal> {
-        if *filter == SuccessorFilter::Voter {
+        if *filter == HandoverPurpose::Voter {
             return why_no_leader(member).or_else(|| self.transient_objections(member).next());
         }
         self.objections(member).into_iter().find(|objection| !self.tolerates(*filter, member, objection))
@@ -95,11 +95,11 @@ impl PlacementFacts<'_> {
     /// Whether `filter` accepts `member` in spite of this objection.
     fn tolerates(
         &self,
-        filter: SuccessorFilter,
+        filter: HandoverPurpose,
         member: &MemberState<'_>,
         objection: &RequestRefusal,
     ) -> bool {
-        use SuccessorFilter::{AnyEligible, Ec2Caller, NamedByOperator, PreviousOwner, ServingOwner, Turn};
+        use HandoverPurpose::{AnyEligible, Ec2Caller, NamedByOperator, PreviousOwner, ServingOwner, Turn};
         // Clients that get nothing lose nothing. The member's calls may work although its reads fail, and forwarding may
         // reach it without any call.
         let needs_no_access = !matches!(filter, ServingOwner | NamedByOperator) || self.serves_nobody();
@@ -134,7 +134,7 @@ impl PlacementFacts<'_> {
 
     /// Returns true if the member `name` can own the VIP, either now or once its quarantine expires.
     pub(crate) fn can_own_soon(&self, name: &Name) -> bool {
-        self.refusal(name, &SuccessorFilter::PreviousOwner).is_none()
+        self.refusal(name, &HandoverPurpose::PreviousOwner).is_none()
     }
 
     /// Returns true if another member will soon be able to take over, and is only waiting to leave quarantine or to

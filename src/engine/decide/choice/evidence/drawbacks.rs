@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{MemberState, MemberStates};
-use super::reachability::PortFinding;
+use super::reachability::UnreachablePortFinding;
 use super::service::ServiceGrade;
 use crate::decide::PeerReport;
 use vipd_model::mutant::{self, Mutant};
@@ -254,7 +254,7 @@ impl MemberStates<'_> {
     /// and depends on `policy.on_unreachable`.
     fn missing_ports(&self, member: &MemberState<'_>) -> PortSet {
         let Some(report) =
-            member.last_report().filter(|report| report.port_finding != Some(PortFinding::Vetoed))
+            member.last_report().filter(|report| report.port_finding != Some(UnreachablePortFinding::Vetoed))
         else {
             return PortSet::default();
         };

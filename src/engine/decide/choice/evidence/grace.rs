@@ -11,7 +11,7 @@ use vipd_model::mutant::{self, Mutant};
 
 /// What the other members notice of a host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LifeSigns {
+pub(super) enum HostLifeSigns {
     VipdIsHeard,
     /// vipd is silent, but the host may well be running: HAProxy answers, the host has shown that vipd has exited, or no leader
     /// has confirmed the silence. This uses none of the grace.
@@ -24,14 +24,14 @@ pub(super) enum LifeSigns {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SilenceGrace {
     /// What the present silence has used so far.
-    current: Option<UsedGrace>,
+    current: Option<UsedSilenceGrace>,
     /// The last two silences that have used any of the grace, the earlier one first.
-    past: [Option<UsedGrace>; 2],
+    past: [Option<UsedSilenceGrace>; 2],
 }
 
 /// The time within one silence in which the host has given no sign.
 #[derive(Clone, Copy, Debug)]
-struct UsedGrace {
+struct UsedSilenceGrace {
     from: Time,
     until: Time,
 }
@@ -39,15 +39,17 @@ struct UsedGrace {
 impl SilenceGrace {
     pub(super) const UNUSED: Self = Self { current: None, past: [None; 2] };
 
-    pub(super) fn update(&mut self, now: Time, signs: LifeSigns) {
+    pub(super) fn update(&mut self, now: Time, signs: HostLifeSigns) {
         match signs {
-            LifeSigns::Unprobed | LifeSigns::None => {
-                let begin = if signs == LifeSigns::Unprobed { now + UNPROBED_ALLOWANCE } else { now };
-                self.current =
-                    Some(UsedGrace { from: self.current.map_or(begin, |present| present.from), until: now });
+            HostLifeSigns::Unprobed | HostLifeSigns::None => {
+                let begin = if signs == HostLifeSigns::Unprobed { now + UNPROBED_ALLOWANCE } else { now };
+                self.current = Some(UsedSilenceGrace {
+                    from: self.current.map_or(begin, |present| present.from),
+                    until: now,
+                });
             }
-            LifeSigns::HostMayRun => {}
-            LifeSigns::VipdIsHeard => {
+            HostLifeSigns::HostMayRun => {}
+            HostLifeSigns::VipdIsHeard => {
                 if let Some(ended) = self.current.take().filter(|ended| ended.from < ended.until) {
                     self.past = [self.past[1], Some(ended)];
                 }
@@ -57,8 +59,9 @@ impl SilenceGrace {
 
     /// How long the present or the next silence may last.
     pub(crate) fn remaining(&self, now: Time) -> Duration {
-        let is_recent =
-            |past: &&UsedGrace| now.since(past.until) < GRACE_MEMORY && !mutant::on(Mutant::SharedGrace);
+        let is_recent = |past: &&UsedSilenceGrace| {
+            now.since(past.until) < GRACE_MEMORY && !mutant::on(Mutant::SharedGrace)
+        };
         let used = self.past.iter().flatten().filter(is_recent).map(|past| past.until.since(past.from));
         SILENCE_GRACE.saturating_sub(used.sum())
     }
@@ -69,12 +72,12 @@ mod tests {
     use super::*;
 
     /// Each silence is its start and its length in milliseconds.
-    fn left_at(now: u64, signs: LifeSigns, silences: &[(u64, u64)]) -> u128 {
+    fn left_at(now: u64, signs: HostLifeSigns, silences: &[(u64, u64)]) -> u128 {
         let mut grace = SilenceGrace::UNUSED;
         for &(start, length) in silences {
             grace.update(Time::from_millis(start), signs);
             grace.update(Time::from_millis(start + length), signs);
-            grace.update(Time::from_millis(start + length), LifeSigns::VipdIsHeard);
+            grace.update(Time::from_millis(start + length), HostLifeSigns::VipdIsHeard);
         }
         grace.remaining(Time::from_millis(now)).as_millis()
     }
@@ -83,25 +86,25 @@ mod tests {
     fn the_last_two_silences_count_for_a_minute() {
         let silences = [(0, 900), (10_000, 500), (20_000, 300)];
         assert_eq!(
-            [30_000, 70_500, 80_300].map(|now| left_at(now, LifeSigns::None, &silences)),
+            [30_000, 70_500, 80_300].map(|now| left_at(now, HostLifeSigns::None, &silences)),
             [1200, 1700, 2000]
         );
-        assert_eq!(left_at(10_000, LifeSigns::None, &[(0, 2_500)]), 0);
+        assert_eq!(left_at(10_000, HostLifeSigns::None, &[(0, 2_500)]), 0);
     }
 
     #[test]
     fn without_probes_two_short_pauses_leave_room_for_a_third() {
-        assert!(left_at(20_000, LifeSigns::Unprobed, &[(0, 850), (10_000, 850)]) > 850);
+        assert!(left_at(20_000, HostLifeSigns::Unprobed, &[(0, 850), (10_000, 850)]) > 850);
     }
 
     #[test]
     fn a_silence_that_uses_nothing_displaces_no_other() {
         let silences = [(0, 1_350), (10_000, 300), (20_000, 300)];
-        assert_eq!(left_at(30_000, LifeSigns::Unprobed, &silences), 1000);
+        assert_eq!(left_at(30_000, HostLifeSigns::Unprobed, &silences), 1000);
     }
 
     #[test]
     fn a_silence_of_vipd_alone_uses_nothing() {
-        assert_eq!(left_at(10_000, LifeSigns::HostMayRun, &[(0, 5_000)]), 2000);
+        assert_eq!(left_at(10_000, HostLifeSigns::HostMayRun, &[(0, 5_000)]), 2000);
     }
 }

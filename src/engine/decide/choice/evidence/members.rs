@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use super::service::ServiceGrade;
 use crate::decide::timing::REPORT_DEADLINE;
-use crate::decide::{PeerContact, PeerReport};
+use crate::decide::{PeerConnectivity, PeerReport};
 use vipd_model::{
     DeclaredService, DiskProblem, Health, HostNotice, HostNoticeUrgency, MemberDescription, Name,
     RouteResource, ServicePart, Time, Vip,
@@ -56,7 +56,7 @@ pub struct MemberState<'a> {
     /// Whether it has reported its secondary addresses.
     pub knows_private_ips: bool,
     /// What the local member has observed of this member.
-    pub contact: PeerContact,
+    pub contact: PeerConnectivity,
     /// True if the member's kernel refuses the local member's probes, which shows that the host runs.
     pub refuses_probes: bool,
     /// True while the cluster waits for the member's vipd to restart.
@@ -285,7 +285,7 @@ impl<'a> MemberStates<'a> {
     }
 
     /// Returns what `observer` knows about its connectivity to `name`.
-    pub fn contact(&self, observer: &Name, name: &Name) -> PeerContact {
+    pub fn contact(&self, observer: &Name, name: &Name) -> PeerConnectivity {
         let contact = match self.get(observer) {
             Some(observer) if observer.is_me => self.get(name).map(|member| &member.contact),
             observer => observer.and_then(|observer| observer.current_report()?.contacts.get(name)),
@@ -294,8 +294,8 @@ impl<'a> MemberStates<'a> {
     }
 
     /// Returns what each member knows about its connectivity to `name`. A member without a current report yields the
-    /// default `PeerContact`.
-    pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = PeerContact> {
+    /// default `PeerConnectivity`.
+    pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = PeerConnectivity> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
     }
 

@@ -16,9 +16,9 @@ use vipd_model::{Incarnation, Name, Time};
 /// The voters that have lately been slow to acknowledge an append, and when each last was. The key is the incarnation, so
 /// that a new host is not blamed for the silence of the host that it replaces.
 #[derive(Debug, Default)]
-pub(super) struct PoorLinks(BTreeMap<Incarnation, Time>);
+pub(super) struct SlowAckVoters(BTreeMap<Incarnation, Time>);
 
-impl PoorLinks {
+impl SlowAckVoters {
     /// `watched` is how long this leader has had its lease without a gap.
     pub(super) fn next(&self, facts: &PlacementFacts<'_>, watched: Duration) -> Self {
         let mut links = self.0.clone();

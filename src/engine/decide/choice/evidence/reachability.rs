@@ -20,7 +20,7 @@ use vipd_model::{PortSet, Time, UnreachablePortPolicy};
 /// The finding on a service port that the other members cannot reach. The variants are ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
-pub enum PortFinding {
+pub enum UnreachablePortFinding {
     /// The member counts as unhealthy. No other finding changes a decision.
     Unreachable,
     /// The member would count as unhealthy, but `policy.on_unreachable` is `report`.
@@ -35,7 +35,7 @@ pub enum PortFinding {
     Unanswered,
 }
 
-impl PortFinding {
+impl UnreachablePortFinding {
     /// Returns true if clients may be unable to connect.
     pub fn is_risk(self) -> bool {
         self < Self::Vetoed
@@ -50,7 +50,7 @@ struct PortSuspicion {
     confirmed_since: Option<Time>,
     /// Whether the port is known to have answered, here or on another member.
     has_answered: bool,
-    finding: Option<PortFinding>,
+    finding: Option<UnreachablePortFinding>,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl LocalPortReachability {
     }
 
     /// The worst finding, and its port.
-    pub(crate) fn finding(&self) -> Option<(u16, PortFinding)> {
+    pub(crate) fn finding(&self) -> Option<(u16, UnreachablePortFinding)> {
         let findings =
             self.suspected.iter().filter_map(|(port, suspicion)| Some((*port, suspicion.finding?)));
         findings.min_by_key(|(_, finding)| *finding)
@@ -89,19 +89,23 @@ impl LocalPortReachability {
 
     /// Since when the others have missed a port that clients may be unable to reach.
     pub(crate) fn closed_since(&self) -> Option<Time> {
-        let closed =
-            self.suspected.values().filter(|suspicion| suspicion.finding.is_some_and(PortFinding::is_risk));
+        let closed = self
+            .suspected
+            .values()
+            .filter(|suspicion| suspicion.finding.is_some_and(UnreachablePortFinding::is_risk));
         closed.map(|suspicion| suspicion.since).min()
     }
 
     /// Returns true if `port` is known to be closed. A port that `was_closed` stays so when an observer is lost.
     pub(crate) fn is_closed(&self, port: u16, was_closed: bool) -> bool {
         let finding = self.suspected.get(&port).and_then(|suspicion| suspicion.finding);
-        finding.is_some_and(|finding| finding < PortFinding::Unconfirmed || (was_closed && finding.is_risk()))
+        finding.is_some_and(|finding| {
+            finding < UnreachablePortFinding::Unconfirmed || (was_closed && finding.is_risk())
+        })
     }
 
     fn has_failed(&self) -> bool {
-        self.finding().is_some_and(|(_, finding)| finding == PortFinding::Unreachable)
+        self.finding().is_some_and(|(_, finding)| finding == UnreachablePortFinding::Unreachable)
     }
 
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
@@ -118,7 +122,7 @@ impl LocalPortReachability {
             let Some(mut suspicion) = self.next_suspicion(facts, port) else { continue };
             if facts.now.since(suspicion.since) >= UNREACHABLE_LIMIT {
                 suspicion.finding = match view.handshakes {
-                    _ if !suspicion.has_answered => Some(PortFinding::Unanswered),
+                    _ if !suspicion.has_answered => Some(UnreachablePortFinding::Unanswered),
                     Some(handshakes) => {
                         Some(self.judge(facts, suspicion, handshakes.contains(port), is_busy))
                     }
@@ -141,7 +145,7 @@ impl LocalPortReachability {
         let new =
             PortSuspicion { since: facts.now, confirmed_since: None, has_answered: false, finding: None };
         let suspicion = before.unwrap_or(new);
-        let is_confirmed = if suspicion.finding == Some(PortFinding::Unreachable) {
+        let is_confirmed = if suspicion.finding == Some(UnreachablePortFinding::Unreachable) {
             // The finding outlasts the loss of an observer, as long as some other member has the port open.
             facts.members.is_open_elsewhere(port)
         } else {
@@ -162,18 +166,18 @@ impl LocalPortReachability {
         suspicion: PortSuspicion,
         has_handshakes: bool,
         is_busy: bool,
-    ) -> PortFinding {
+    ) -> UnreachablePortFinding {
         let has_lasted = |time| suspicion.confirmed_since.is_some_and(|since| facts.now.since(since) >= time);
         if has_handshakes {
-            PortFinding::Vetoed
+            UnreachablePortFinding::Vetoed
         } else if !has_lasted(UNREACHABLE_LIMIT) || is_busy {
-            PortFinding::Unconfirmed
+            UnreachablePortFinding::Unconfirmed
         } else if facts.settings.reloadable.on_unreachable != UnreachablePortPolicy::Move {
-            PortFinding::Reported
+            UnreachablePortFinding::Reported
         } else if self.has_failed() || has_lasted(facts.closed_port_wait()) {
-            PortFinding::Unreachable
+            UnreachablePortFinding::Unreachable
         } else {
-            PortFinding::BackingOff
+            UnreachablePortFinding::BackingOff
         }
     }
 }

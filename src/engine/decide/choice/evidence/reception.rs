@@ -4,13 +4,13 @@
 //! that a silent or ineligible member serves nobody. A reception claims only what is known, and names the doubt otherwise.
 
 use super::members::{MemberState, MemberStates, RouteTableAccess};
-use super::reachability::PortFinding;
+use super::reachability::UnreachablePortFinding;
 use super::service::ServiceGrade;
 use vipd_model::{Name, Vip};
 
 /// Whether a member serves the clients whose packets reach it and, if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientReception {
+pub enum ClientServingStatus {
     Served,
     Unhealthy,
     NoAddress,
@@ -29,7 +29,7 @@ pub enum ClientReception {
     Unknown,
 }
 
-impl ClientReception {
+impl ClientServingStatus {
     /// Returns true if the clients are definitely not being served.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::Unhealthy | Self::NoAddress | Self::PortClosed)
@@ -38,7 +38,7 @@ impl ClientReception {
 
 impl MemberStates<'_> {
     /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
-    pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> ClientReception {
+    pub fn reception(&self, member: &MemberState<'_>, vip: Option<Vip>) -> ClientServingStatus {
         let is_reached = vip.is_none() && self.answers_for_elastic_ips(member);
         let current = if self.has_vanished(member) { None } else { member.current_report() };
         let Some(report) = current else {
@@ -49,28 +49,30 @@ impl MemberStates<'_> {
                 !has_trouble && last.declared.lost().next().is_none()
             });
             return if (member.is_awaited || (is_reached && is_stopped)) && had_everything {
-                ClientReception::Served
+                ClientServingStatus::Served
             } else {
-                ClientReception::Silent
+                ClientServingStatus::Silent
             };
         };
-        if report.port_finding.is_some_and(|finding| finding < PortFinding::Unconfirmed) {
-            return ClientReception::PortClosed;
+        if report.port_finding.is_some_and(|finding| finding < UnreachablePortFinding::Unconfirmed) {
+            return ClientServingStatus::PortClosed;
         }
         if report.has_socket_moved && (vip.is_none() || report.has_addresses) {
-            return ClientReception::NoSocket;
+            return ClientServingStatus::NoSocket;
         }
         let is_refused = vip.is_some_and(|vip| report.refused_vips.contains(&vip));
         if report.health.is_unhealthy() && (is_refused || !report.serves_some) {
-            return ClientReception::Unhealthy;
+            return ClientServingStatus::Unhealthy;
         }
         match member.grade_for(vip) {
-            ServiceGrade::Down if vip.is_some() && !report.has_addresses => ClientReception::NoAddress,
-            ServiceGrade::Down if !is_reached => ClientReception::Ineligible,
-            _ if report.port_finding == Some(PortFinding::Unconfirmed) => ClientReception::PortInDoubt,
-            ServiceGrade::Healthy | ServiceGrade::Partial | ServiceGrade::Down => ClientReception::Served,
-            ServiceGrade::Absent => ClientReception::NoSocket,
-            ServiceGrade::Unknown => ClientReception::Unknown,
+            ServiceGrade::Down if vip.is_some() && !report.has_addresses => ClientServingStatus::NoAddress,
+            ServiceGrade::Down if !is_reached => ClientServingStatus::Ineligible,
+            _ if report.port_finding == Some(UnreachablePortFinding::Unconfirmed) => {
+                ClientServingStatus::PortInDoubt
+            }
+            ServiceGrade::Healthy | ServiceGrade::Partial | ServiceGrade::Down => ClientServingStatus::Served,
+            ServiceGrade::Absent => ClientServingStatus::NoSocket,
+            ServiceGrade::Unknown => ClientServingStatus::Unknown,
         }
     }
 
@@ -97,7 +99,7 @@ impl MemberStates<'_> {
     pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_voting = member.is_voter && member.is_present();
         let is_healthy = member.grade() == ServiceGrade::Healthy
-            && self.reception(member, None) == ClientReception::Served;
+            && self.reception(member, None) == ClientServingStatus::Served;
         let has_proxies = member.last_report().is_some_and(|report| !report.are_all_proxies_down);
         is_voting && !member.membership.witness && is_healthy && has_proxies
     }

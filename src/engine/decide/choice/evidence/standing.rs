@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::drawbacks::{MemberDrawbacks, TargetDrawback};
-use super::grace::{LifeSigns, SilenceGrace};
+use super::grace::{HostLifeSigns, SilenceGrace};
 use super::members::{DepartureKind, MemberState};
-use super::poor_links::PoorLinks;
+use super::poor_links::SlowAckVoters;
 use super::service::ServiceGrade;
 use crate::decide::ProbedPorts;
 use crate::decide::RaftRole;
@@ -145,7 +145,7 @@ pub(crate) struct MemberStandings {
     records: BTreeMap<Name, StandingRecord>,
     /// The start and end of this leader's current uninterrupted lease.
     lease: Option<(Time, Time)>,
-    poor_links: PoorLinks,
+    poor_links: SlowAckVoters,
 }
 
 impl MemberStandings {
@@ -243,7 +243,7 @@ impl PlacementFacts<'_> {
         mut record: StandingRecord,
         member: &MemberState<'_>,
         watched: Duration,
-        poor_links: &PoorLinks,
+        poor_links: &SlowAckVoters,
     ) -> StandingRecord {
         self.track_external_failure(&mut record, member);
         record.drawbacks = self.members.drawbacks(member);
@@ -308,7 +308,7 @@ impl PlacementFacts<'_> {
         record: &StandingRecord,
         member: &MemberState<'_>,
         watched: Duration,
-    ) -> LifeSigns {
+    ) -> HostLifeSigns {
         let members = &self.members;
         let name = member.name();
         let other_leader = self.raft.leader_name().filter(|leader| *leader != self.me());
@@ -317,13 +317,13 @@ impl PlacementFacts<'_> {
         let is_lost = record.lost_since.is_some();
         let is_confirmed = is_missed_by_leader || (is_lost && !watched.is_zero());
         if member.is_me || !(is_lost || is_missed_by_leader) {
-            LifeSigns::VipdIsHeard
+            HostLifeSigns::VipdIsHeard
         } else if !is_confirmed || !member.may_be_paused() || members.seems_to_answer(name) {
-            LifeSigns::HostMayRun
+            HostLifeSigns::HostMayRun
         } else if members.contacts_with(name).all(|contact| contact.ports == ProbedPorts::default()) {
-            LifeSigns::Unprobed
+            HostLifeSigns::Unprobed
         } else {
-            LifeSigns::None
+            HostLifeSigns::None
         }
     }
 

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::assignment::{AssignmentCandidates, ResourcePool, ReturnPolicy, assign};
-use super::choose::{KeepClientsReason, MoveObstacle};
+use super::assignment::{AssignmentCandidates, PoolFailbackPolicy, ResourcePool, assign};
+use super::choose::{MoveObstacle, MoveVetoReason};
 use super::next_assignees::{AssignmentExplainer, NextAssignees};
 use super::possible_assignee::PossibleAssignee;
 use crate::decide::choice::PlacementFacts;
@@ -27,7 +27,7 @@ use vipd_model::{Name, RouteResource, RoutingMode};
 
 /// What the owner knows of one resource.
 #[derive(Debug, Default)]
-pub(crate) struct ResourceState {
+pub(crate) struct ResourceAssignmentFacts {
     /// The member to which the resource is assigned. If an Elastic IP is unassigned, this is the member that it is
     /// currently associated with in EC2.
     pub assignee: Option<Name>,
@@ -49,7 +49,7 @@ pub(crate) struct ResourceState {
 /// The resources that need an assignee.
 #[derive(Debug, Default)]
 pub(crate) struct AssignableResources {
-    pub states: BTreeMap<RouteResource, ResourceState>,
+    pub states: BTreeMap<RouteResource, ResourceAssignmentFacts>,
     /// The tables, by zone.
     pub zones: Vec<ResourcePool>,
     /// The reason, if the Elastic IPs have to leave working assignees. Single routing moves them to the owner. Zonal routing
@@ -81,8 +81,7 @@ impl PlacementFacts<'_> {
         let mut for_elastic_ips = Vec::new();
         for (name, record) in standings.iter() {
             let assignee = self.possible_assignee(name, record);
-            let keep =
-                self.keeps_elastic_ips(name, record).then_some(KeepClientsReason::ElasticIpStillServed);
+            let keep = self.keeps_elastic_ips(name, record).then_some(MoveVetoReason::ElasticIpStillServed);
             for_elastic_ips
                 .push(PossibleAssignee { keep_reason: assignee.keep_reason.or(keep), ..assignee.clone() });
             for_tables.push(assignee);
@@ -155,7 +154,7 @@ impl PlacementFacts<'_> {
     /// Returns true if the table would leave a listening HAProxy for `name`, which its zone cannot reach.
     fn would_lose_clients(
         &self,
-        state: &ResourceState,
+        state: &ResourceAssignmentFacts,
         name: &Name,
         locals: &[Name],
         listening: &[Name],
@@ -240,11 +239,11 @@ impl PlacementFacts<'_> {
                 .filter(|name| !is_single || name == self.me())
                 .collect(),
             return_policy: match routing {
-                RoutingMode::Single if is_ordered => ReturnPolicy::Forced,
+                RoutingMode::Single if is_ordered => PoolFailbackPolicy::Forced,
                 RoutingMode::Zonal if is_ordered || self.settings.reloadable.failback => {
-                    ReturnPolicy::WhenFit
+                    PoolFailbackPolicy::WhenFit
                 }
-                RoutingMode::Single | RoutingMode::Zonal => ReturnPolicy::Never,
+                RoutingMode::Single | RoutingMode::Zonal => PoolFailbackPolicy::Never,
             },
         };
         let before = states().filter_map(|(address, state)| {
@@ -289,7 +288,10 @@ impl PlacementFacts<'_> {
 /// Returns the member that `assign` should treat as the resource's current assignee. This is normally the assigned
 /// assignee. If the former assignee recovers before EC2 accepts the move, returns the former assignee instead. This cancels
 /// the move. A host that has just stalled has not recovered yet.
-fn effective_assignee<'a>(members: &[PossibleAssignee], state: &'a ResourceState) -> Option<&'a Name> {
+fn effective_assignee<'a>(
+    members: &[PossibleAssignee],
+    state: &'a ResourceAssignmentFacts,
+) -> Option<&'a Name> {
     let recovered = state
         .former_assignee
         .as_ref()
@@ -299,7 +301,7 @@ fn effective_assignee<'a>(members: &[PossibleAssignee], state: &'a ResourceState
 
 /// Returns true if a table is moving back to a member in its own zone (`locals`). That assignment is kept until EC2 accepts
 /// the move. The former assignee serves the table's clients meanwhile.
-fn is_returning(members: &[PossibleAssignee], locals: &[Name], state: &ResourceState) -> bool {
+fn is_returning(members: &[PossibleAssignee], locals: &[Name], state: &ResourceAssignmentFacts) -> bool {
     let Some(former) = &state.former_assignee else { return false };
     let Some(assignee) = &state.assignee else { return false };
     serves(members, former)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::choose::{
-    MoveDecision, MoveMotive, MoveObstacle, MoveSource, OfferObjection, TargetOffer, choose,
+    CurrentClientHolder, MoveDecision, MoveMotive, MoveObstacle, OfferObjection, TargetOffer, choose,
 };
 use super::passed_over::{PassOverReason, TieBreaker};
 use super::possible_assignee::PossibleAssignee;
@@ -26,12 +26,12 @@ pub(crate) type ResourceAssignees = BTreeMap<RouteResource, Name>;
 pub(crate) struct ResourcePool {
     pub resources: Vec<RouteResource>,
     pub local_members: Vec<Name>,
-    pub return_policy: ReturnPolicy,
+    pub return_policy: PoolFailbackPolicy,
 }
 
 /// When the resources of a pool leave a working assignee for a local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ReturnPolicy {
+pub(crate) enum PoolFailbackPolicy {
     Never,
     /// When nothing speaks against that member (rule 5 of CHOICE-RULES.md).
     WhenFit,
@@ -115,11 +115,11 @@ impl<'a> AssignmentCandidates<'a> {
     }
 
     /// Decides for each local member whether `resource` could return to it now.
-    fn return_decisions(&self, resource: &RouteResource, pool: &ResourcePool) -> ReturnDecisions<'a> {
+    fn return_decisions(&self, resource: &RouteResource, pool: &ResourcePool) -> FailbackDecisions<'a> {
         let source = match pool.return_policy {
-            ReturnPolicy::Never => return ReturnDecisions::new(),
-            ReturnPolicy::WhenFit => self.source(resource),
-            ReturnPolicy::Forced => self.source(resource).with_departure(DepartureKind::Forced),
+            PoolFailbackPolicy::Never => return FailbackDecisions::new(),
+            PoolFailbackPolicy::WhenFit => self.source(resource),
+            PoolFailbackPolicy::Forced => self.source(resource).with_departure(DepartureKind::Forced),
         };
         let assignee = self.assignee_of(resource);
         let locals = self.others(resource).filter(|member| pool.local_members.contains(&member.name));
@@ -134,7 +134,7 @@ impl<'a> AssignmentCandidates<'a> {
         home: &Name,
         resource: &RouteResource,
         pool: &ResourcePool,
-        homes: &ReturnDecisions<'a>,
+        homes: &FailbackDecisions<'a>,
     ) -> Option<MoveDecision<'a>> {
         let &MoveDecision::Move { to, motive, .. } = homes.get(home)? else { return None };
         let others = self.others(resource).filter(|member| member.name != *home);
@@ -144,12 +144,12 @@ impl<'a> AssignmentCandidates<'a> {
         Some(MoveDecision::Move { to, motive, passed_over })
     }
 
-    fn source(&self, resource: &RouteResource) -> MoveSource {
+    fn source(&self, resource: &RouteResource) -> CurrentClientHolder {
         let assignee = self.assignee_of(resource);
         let source = PossibleAssignee::source(assignee);
         let obstacle =
             assignee.map_or(MoveObstacle::None, |assignee| (self.obstacle)(resource, &assignee.name));
-        MoveSource { obstacle: obstacle.max(source.obstacle), ..source }
+        CurrentClientHolder { obstacle: obstacle.max(source.obstacle), ..source }
     }
 
     fn with_obstacle(&self, resource: &RouteResource, offer: TargetOffer<'a>) -> TargetOffer<'a> {
@@ -177,7 +177,7 @@ impl<'a> AssignmentCandidates<'a> {
 fn why_not_returned_to(
     offer: &TargetOffer<'_>,
     pool: &ResourcePool,
-    homes: &ReturnDecisions<'_>,
+    homes: &FailbackDecisions<'_>,
 ) -> PassOverReason {
     match homes.get(offer.name) {
         Some(MoveDecision::Move { .. }) => PassOverReason::TieBreak(EQUAL_LOAD),
@@ -199,14 +199,14 @@ fn count_loads<'a>(assignees: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, 
 }
 
 /// The decision about a resource's return, for each local member to which resources return at present.
-type ReturnDecisions<'a> = BTreeMap<&'a Name, MoveDecision<'a>>;
+type FailbackDecisions<'a> = BTreeMap<&'a Name, MoveDecision<'a>>;
 
 /// The working state for assigning one pool. `assignees` and `return_decisions` are indexed like `pool.resources`. `loads`
 /// counts each member's resources in this pool.
 struct PoolBalancer<'a> {
     pool: &'a ResourcePool,
     assignees: Vec<Option<Name>>,
-    return_decisions: Vec<ReturnDecisions<'a>>,
+    return_decisions: Vec<FailbackDecisions<'a>>,
     loads: BTreeMap<Name, usize>,
 }
 
@@ -221,7 +221,7 @@ impl<'a> PoolBalancer<'a> {
                 if kept.contains_key(resource) {
                     candidates.return_decisions(resource, pool)
                 } else {
-                    ReturnDecisions::new()
+                    FailbackDecisions::new()
                 }
             })
             .collect();

@@ -5,12 +5,12 @@
 //!
 //! | step | rules | here |
 //! |---|---|---|
-//! | Clients need a motive to leave: a failure, a departure, a notice, a loss or a return. | 1, 2, 5 | [`MoveSource::motives`] |
-//! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`MoveSource::grade`], [`MoveMotive`] |
-//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`KeepClientsReason`] |
-//! | The motive sets limits for the target. | 1, 2, 5 | [`MoveSource::limits`] |
-//! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`MoveSource::wait_before_move`] |
-//! | They go to the best of the remaining members. | 3 | [`OfferRank`], and then the caller's `tie` |
+//! | Clients need a motive to leave: a failure, a departure, a notice, a loss or a return. | 1, 2, 5 | [`CurrentClientHolder::motives`] |
+//! | A lost member counts as down. Trouble with EC2 is no motive. | 6, 7 | [`CurrentClientHolder::grade`], [`MoveMotive`] |
+//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 4 | [`MoveVetoReason`] |
+//! | The motive sets limits for the target. | 1, 2, 5 | [`CurrentClientHolder::limits`] |
+//! | Clients that are being served wait for a member that has just failed. | 5, 8 | [`CurrentClientHolder::wait_before_move`] |
+//! | They go to the best of the remaining members. | 3 | [`TargetOfferRank`], and then the caller's `tie` |
 //!
 //! What differs between the VIP and a resource comes in as data:
 //!
@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | ties (rule 3) | priority, in `vip.rs` | zone and load, in `assignment.rs` |
 //! | who stays on a silent member (rule 4) | `elected.rs` | `possible_assignee.rs` |
-//! | who is a [`ReturnTarget`] (rule 5) | `owner.rs` | `assignees.rs` |
+//! | who is a [`FailbackTarget`] (rule 5) | `owner.rs` | `assignees.rs` |
 //!
 //! `evidence/losses.rs` says for both where clients would regain a declared part (rule 5).
 
@@ -34,7 +34,7 @@ use vipd_model::{HostNoticeUrgency, Name};
 /// Decides what happens to the clients of `source`. `offers` are the other members. Among equal offers, the one with the
 /// lowest `tie` wins.
 pub(crate) fn choose<'a, T: TieBreaker>(
-    source: &MoveSource,
+    source: &CurrentClientHolder,
     offers: &[TargetOffer<'a>],
     tie: impl Fn(&Name) -> T,
 ) -> MoveDecision<'a> {
@@ -43,7 +43,7 @@ pub(crate) fn choose<'a, T: TieBreaker>(
 }
 
 fn decide<'a, T: TieBreaker>(
-    source: &MoveSource,
+    source: &CurrentClientHolder,
     motive: MoveMotive,
     offers: &[TargetOffer<'a>],
     tie: impl Fn(&Name) -> T,
@@ -51,7 +51,7 @@ fn decide<'a, T: TieBreaker>(
     if let (Some(keep_reason), MoveMotive::Failure | MoveMotive::Departure) = (source.keep_reason, motive) {
         return MoveDecision::Stay(StayReason::Kept { motive, keep_reason });
     }
-    let comparison = OfferComparison { source, motive, limits: source.limits(motive), offers };
+    let comparison = TargetOfferComparison { source, motive, limits: source.limits(motive), offers };
     let lasting = comparison.acceptable().filter(|offer| comparison.is_lasting(offer));
     let best = lasting.min_by_key(|offer| (source.rank(offer, motive), tie(offer.name)));
     let Some(&to) = best else {
@@ -69,14 +69,14 @@ fn decide<'a, T: TieBreaker>(
 }
 
 /// The offers, judged by the limits of one motive.
-struct OfferComparison<'s, 'a> {
-    source: &'s MoveSource,
+struct TargetOfferComparison<'s, 'a> {
+    source: &'s CurrentClientHolder,
     motive: MoveMotive,
-    limits: OfferLimits,
+    limits: TargetOfferLimits,
     offers: &'s [TargetOffer<'a>],
 }
 
-impl<'a> OfferComparison<'_, 'a> {
+impl<'a> TargetOfferComparison<'_, 'a> {
     fn candidates(&self) -> impl Iterator<Item = &TargetOffer<'a>> {
         self.offers.iter().filter(move |offer| offer.is_candidate_for(self.motive))
     }
@@ -114,16 +114,16 @@ impl<'a> OfferComparison<'_, 'a> {
 
 /// The member that has the clients.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MoveSource {
+pub(crate) struct CurrentClientHolder {
     /// What its clients get. That is nothing if the member is lost (rule 6, `evidence/standing.rs`).
     pub grade: ServiceGrade,
     pub departure: Option<DepartureKind>,
     pub notice: HostNoticeUrgency,
     pub obstacle: MoveObstacle,
-    pub keep_reason: Option<KeepClientsReason>,
+    pub keep_reason: Option<MoveVetoReason>,
 }
 
-impl MoveSource {
+impl CurrentClientHolder {
     /// A source that serves the clients like `grade`, and about which nothing else is known.
     pub(crate) const fn with_grade(grade: ServiceGrade) -> Self {
         Self {
@@ -155,17 +155,17 @@ impl MoveSource {
         all.into_iter().filter_map(|(motive, applies)| applies.then_some(motive))
     }
 
-    /// The worst offer that is still worth a move. The less the clients have to lose, the less they ask.
-    fn limits(&self, motive: MoveMotive) -> OfferLimits {
-        let no_loss = OfferLimits {
+    /// The worst offer that is still worth a move. The worse the current service, the worse a target may be.
+    fn limits(&self, motive: MoveMotive) -> TargetOfferLimits {
+        let no_loss = TargetOfferLimits {
             grade: self.grade.worst_equivalent(),
             drawback: TargetDrawback::HARMLESS,
             may_lack_permission: false,
-            ..OfferLimits::ANY
+            ..TargetOfferLimits::ANY_UNBARRED
         };
         match motive {
             // Rule 1. Clients that are partly served do not trade one expected part for another.
-            MoveMotive::Failure => OfferLimits {
+            MoveMotive::Failure => TargetOfferLimits {
                 grade: self.grade.worst_replacement().unwrap_or(ServiceGrade::Healthy),
                 drawback: if self.grade.is_up() { TargetDrawback::TOLERABLE } else { TargetDrawback::WORST },
                 obstacle: if self.grade == ServiceGrade::Down {
@@ -173,16 +173,18 @@ impl MoveSource {
                 } else {
                     self.obstacle
                 },
-                ..OfferLimits::ANY
+                ..TargetOfferLimits::ANY_UNBARRED
             },
-            MoveMotive::Ec2Refusal => OfferLimits { obstacle: MoveObstacle::LastResort, ..OfferLimits::ANY },
+            MoveMotive::Ec2Refusal => {
+                TargetOfferLimits { obstacle: MoveObstacle::LastResort, ..TargetOfferLimits::ANY_UNBARRED }
+            }
             // Rule 2.
             MoveMotive::Departure if self.departure == Some(DepartureKind::Planned) && self.grade.is_up() => {
                 no_loss
             }
-            MoveMotive::Departure => OfferLimits::ANY,
-            // The target's host has to stay up longer. With minutes left, a mere difference is better than an outage.
-            MoveMotive::HostNotice => OfferLimits {
+            MoveMotive::Departure => TargetOfferLimits::ANY_UNBARRED,
+            // The target's host has to stay up longer. With minutes left, a tolerable drawback is better than an outage.
+            MoveMotive::HostNotice => TargetOfferLimits {
                 obstacle: MoveObstacle::None,
                 drawback: if self.notice.has_only_minutes_left() {
                     TargetDrawback::TOLERABLE
@@ -196,12 +198,12 @@ impl MoveSource {
                 },
                 ..no_loss
             },
-            // Rule 5. A declared part outweighs any mere difference.
+            // Rule 5. A declared part outweighs any tolerable drawback.
             MoveMotive::ServiceLoss => {
-                OfferLimits { drawback: TargetDrawback::TOLERABLE, ..self.limits(MoveMotive::Return) }
+                TargetOfferLimits { drawback: TargetDrawback::TOLERABLE, ..self.limits(MoveMotive::Return) }
             }
             // Rule 5. Nothing forces a return, so nothing may speak against it.
-            MoveMotive::Return => OfferLimits {
+            MoveMotive::Return => TargetOfferLimits {
                 obstacle: MoveObstacle::None,
                 grade: self.grade,
                 notice: HostNoticeUrgency::Stays,
@@ -210,15 +212,15 @@ impl MoveSource {
         }
     }
 
-    fn rank(&self, offer: &TargetOffer<'_>, motive: MoveMotive) -> OfferRank {
-        let home = if motive == MoveMotive::Return { offer.return_target } else { None };
-        OfferRank {
-            priority: Reverse(home.map(|home| home.priority)),
+    fn rank(&self, offer: &TargetOffer<'_>, motive: MoveMotive) -> TargetOfferRank {
+        let target = if motive == MoveMotive::Return { offer.return_target } else { None };
+        TargetOfferRank {
+            priority: Reverse(target.map(|target| target.priority)),
             lacks_expected_part: self.grade == ServiceGrade::Partial && offer.drawback.lacks_expected_part(),
             wait: self.wait_before_move(offer, motive),
             obstacle: offer.obstacle,
             grade: offer.drawback.effective_grade(offer.grade),
-            costs_parts: offer.drawback > TargetDrawback::TOLERABLE,
+            has_intolerable_drawback: offer.drawback > TargetDrawback::TOLERABLE,
             lacks_permission: offer.lacks_permission,
             drawback: offer.drawback,
             notice: offer.notice,
@@ -232,7 +234,7 @@ impl MoveSource {
             MoveMotive::Failure if self.grade.is_up() => offer.hold_left,
             MoveMotive::HostNotice if !self.notice.has_only_minutes_left() => offer.hold_left,
             MoveMotive::ServiceLoss => offer.regain_wait.unwrap_or_default(),
-            MoveMotive::Return => offer.return_target.map_or_default(|home| home.wait),
+            MoveMotive::Return => offer.return_target.map_or_default(|target| target.wait),
             MoveMotive::Failure | MoveMotive::Ec2Refusal | MoveMotive::Departure | MoveMotive::HostNotice => {
                 Duration::ZERO
             }
@@ -268,7 +270,7 @@ pub(crate) struct TargetOffer<'a> {
     pub notice: HostNoticeUrgency,
     /// The rest of its waiting time, if the member has just failed. `evidence/strikes.rs` doubles that time (rule 8).
     pub hold_left: Duration,
-    pub return_target: Option<ReturnTarget>,
+    pub return_target: Option<FailbackTarget>,
     /// Set if the clients would regain a declared part there: how much longer the member has to serve it first.
     pub regain_wait: Option<Duration>,
 }
@@ -287,7 +289,8 @@ impl TargetOffer<'_> {
 
     /// Returns true if a notice from AWS would move the clients on from this member to `other` at once.
     fn would_pass_clients_to(&self, other: &Self) -> bool {
-        let source = MoveSource { notice: self.notice, ..MoveSource::with_grade(self.grade) };
+        let source =
+            CurrentClientHolder { notice: self.notice, ..CurrentClientHolder::with_grade(self.grade) };
         self.notice.is_leaving()
             && source.limits(MoveMotive::HostNotice).objection_to(other).is_none()
             && source.wait_before_move(other, MoveMotive::HostNotice).is_zero()
@@ -296,21 +299,21 @@ impl TargetOffer<'_> {
 
 /// Rule 3. The fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct OfferRank {
+struct TargetOfferRank {
     priority: Reverse<Option<u32>>,
     /// Clients that are partly served rather wait for a member that has everything.
     lacks_expected_part: bool,
     wait: Duration,
     obstacle: MoveObstacle,
     grade: ServiceGrade,
-    costs_parts: bool,
+    has_intolerable_drawback: bool,
     lacks_permission: bool,
     drawback: TargetDrawback,
     notice: HostNoticeUrgency,
     has_just_failed: bool,
 }
 
-impl OfferRank {
+impl TargetOfferRank {
     /// The first field that puts this rank behind `best`, or `None` if they are equal.
     fn why_behind(&self, best: &Self) -> Option<PassOverReason> {
         let drawback = if self.drawback > TargetDrawback::HARMLESS {
@@ -329,7 +332,10 @@ impl OfferRank {
             (self.wait != best.wait, PassOverReason::NotHealthyLongEnough),
             (self.obstacle != best.obstacle, PassOverReason::Objection(OfferObjection::Obstacle)),
             (self.grade != best.grade, PassOverReason::Objection(OfferObjection::Grade)),
-            (self.costs_parts != best.costs_parts, PassOverReason::Objection(OfferObjection::Drawback)),
+            (
+                self.has_intolerable_drawback != best.has_intolerable_drawback,
+                PassOverReason::Objection(OfferObjection::Drawback),
+            ),
             (
                 self.lacks_permission != best.lacks_permission,
                 PassOverReason::Objection(OfferObjection::MissingPermission),
@@ -344,8 +350,8 @@ impl OfferRank {
 
 /// Marks a member to which the clients return (rule 5).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReturnTarget {
-    /// The clients wait for the home with the highest priority, so that they move only once.
+pub(crate) struct FailbackTarget {
+    /// The clients wait for the return target with the highest priority, so that they move only once.
     pub priority: u32,
     /// How much longer the member has to stay healthy first.
     pub wait: Duration,
@@ -383,7 +389,7 @@ pub(crate) enum MoveMotive {
 
 /// Why a member keeps its clients in spite of a failure or a departure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum KeepClientsReason {
+pub(crate) enum MoveVetoReason {
     /// The callers do not set this for a member that is lost or stopping, or for a move that an operator forces.
     Paused,
     /// The member might not have failed, or all members might have.
@@ -397,7 +403,7 @@ pub(crate) enum KeepClientsReason {
 
 /// The worst value that is acceptable in each part of a [`TargetOffer`].
 #[derive(Clone, Copy)]
-struct OfferLimits {
+struct TargetOfferLimits {
     obstacle: MoveObstacle,
     grade: ServiceGrade,
     drawback: TargetDrawback,
@@ -405,8 +411,8 @@ struct OfferLimits {
     notice: HostNoticeUrgency,
 }
 
-impl OfferLimits {
-    const ANY: Self = Self {
+impl TargetOfferLimits {
+    const ANY_UNBARRED: Self = Self {
         obstacle: MoveObstacle::RefusedByEc2,
         grade: ServiceGrade::Down,
         drawback: TargetDrawback::WORST,
@@ -452,7 +458,7 @@ pub(crate) enum MoveDecision<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum StayReason<'a> {
     NoMotive,
-    Kept { motive: MoveMotive, keep_reason: KeepClientsReason },
+    Kept { motive: MoveMotive, keep_reason: MoveVetoReason },
     NoTarget { motive: MoveMotive, objections: Vec<(TargetOffer<'a>, OfferObjection)> },
 }
 
@@ -495,7 +501,7 @@ impl<'a> MoveDecision<'a> {
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(self, Self::Stay(StayReason::Kept { keep_reason: KeepClientsReason::Paused, .. }))
+        matches!(self, Self::Stay(StayReason::Kept { keep_reason: MoveVetoReason::Paused, .. }))
     }
 
     /// Of several motives, the one that moves the clients soonest decides. If none moves them, an operator who has ordered
@@ -504,9 +510,9 @@ impl<'a> MoveDecision<'a> {
         match self {
             Self::Move { .. } => (Duration::ZERO, false),
             Self::Wait { remaining, .. } => (*remaining, false),
-            Self::Stay(stay) => {
-                (Duration::MAX, !matches!(stay, StayReason::NoTarget { motive: MoveMotive::Departure, .. }))
-            }
+            // `false` sorts first.
+            Self::Stay(StayReason::NoTarget { motive: MoveMotive::Departure, .. }) => (Duration::MAX, false),
+            Self::Stay(_) => (Duration::MAX, true),
         }
     }
 }

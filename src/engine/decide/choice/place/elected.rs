@@ -1,10 +1,10 @@
 //! Decides whether a new leader claims the VIP, passes the leadership to a better owner, or waits for more information.
 
-use super::choose::{MoveDecision, MoveObstacle, MoveSource};
+use super::choose::{CurrentClientHolder, MoveDecision, MoveObstacle};
 use super::passed_over::PickedOwner;
 use crate::decide::RequestRefusal;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::members::{DepartureKind, MemberState, RouteTableAccess};
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
 use crate::ledger::{Claim, HandoverRecord, MoveKind, SwitchoverCause};
@@ -96,8 +96,9 @@ impl PlacementFacts<'_> {
     /// Returns the member to which the clients would go on at once, because the local one fails. Only an owner that has been
     /// elected again waits for a member that has just failed. Any other leader is in the middle of a failover.
     fn better_member(&self) -> Option<PickedOwner> {
-        let filter = SuccessorFilter::ServingOwner;
-        let decision = self.choose_owner(&MoveSource::with_grade(self.local_grade()), &self.offers(&filter));
+        let filter = HandoverPurpose::ServingOwner;
+        let decision =
+            self.choose_owner(&CurrentClientHolder::with_grade(self.local_grade()), &self.offers(&filter));
         if matches!(decision, MoveDecision::Wait { .. }) && self.is_owner() {
             return None;
         }
@@ -119,7 +120,7 @@ impl PlacementFacts<'_> {
 
     fn why_not_elected(&self, member: &MemberState<'_>, owner: &Name) -> String {
         let name = member.name();
-        let refusal = self.refusal_of(member, &SuccessorFilter::ServingOwner);
+        let refusal = self.refusal_of(member, &HandoverPurpose::ServingOwner);
         match refusal.map(|refusal| refusal.to_string()) {
             Some(refusal) => refusal,
             None if name == owner => format!("{name} has lost the leadership"),
@@ -135,9 +136,9 @@ impl PlacementFacts<'_> {
     /// the VIP if every other HAProxy is dead.
     pub(crate) fn pick_replacement_owner(&self) -> Result<PickedOwner, String> {
         let (filter, departure) = if self.is_owner() && !self.serves_nobody() {
-            (SuccessorFilter::ServingOwner, DepartureKind::Planned)
+            (HandoverPurpose::ServingOwner, DepartureKind::Planned)
         } else {
-            (SuccessorFilter::AnyEligible, DepartureKind::Forced)
+            (HandoverPurpose::AnyEligible, DepartureKind::Forced)
         };
         let decision = self.give_up_vip(departure, &self.offers(&filter));
         self.pick_among_all(&decision, &filter).map_err(|stay| self.why_no_successor(stay, &filter))
@@ -160,14 +161,14 @@ impl PlacementFacts<'_> {
             .iter()
             .filter(|member| member.name() != owner.name() && self.why_unfit(member, owner).is_none());
         let offers: Vec<_> =
-            fitter.map(|member| self.offer(member, &SuccessorFilter::ServingOwner)).collect();
+            fitter.map(|member| self.offer(member, &HandoverPurpose::ServingOwner)).collect();
         let left_out = |member: &MemberState<'_>| {
             self.why_unfit(member, owner)
                 .unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
         };
         let decision = self.give_up_vip(DepartureKind::Planned, &offers);
         decision.immediate_target()?;
-        Some((why, self.pick(&decision, &SuccessorFilter::ServingOwner, left_out).ok()?))
+        Some((why, self.pick(&decision, &HandoverPurpose::ServingOwner, left_out).ok()?))
     }
 
     /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
@@ -182,7 +183,7 @@ impl PlacementFacts<'_> {
             format!("{} would serve the clients worse: {}", self.me(), self.members.describe(ours, local));
         Some((
             why,
-            self.pick_best_by(&SuccessorFilter::ServingOwner, |member| {
+            self.pick_best_by(&HandoverPurpose::ServingOwner, |member| {
                 self.check_completeness(member, owner)
             })?,
         ))
@@ -301,7 +302,7 @@ impl PlacementFacts<'_> {
     }
 
     fn has_no_successor(&self) -> bool {
-        let decision = self.give_up_vip(DepartureKind::Planned, &self.offers(&SuccessorFilter::ServingOwner));
+        let decision = self.give_up_vip(DepartureKind::Planned, &self.offers(&HandoverPurpose::ServingOwner));
         !decision.target().is_ok_and(|to| to.obstacle == MoveObstacle::None)
     }
 

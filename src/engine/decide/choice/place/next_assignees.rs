@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::assignees::{AssignableResources, ExplainedObstacle, ResourceState};
+use super::assignees::{AssignableResources, ExplainedObstacle, ResourceAssignmentFacts};
 use super::assignment::{AssignmentResult, ResourceAssignees, ResourcePool};
 use super::choose::{MoveDecision, MoveMotive, MoveObstacle, OfferObjection, TargetOffer};
 use super::motives::MoveRationale;
@@ -142,7 +142,7 @@ impl AssignmentExplainer<'_> {
 }
 
 /// Explains why the ledger changes, although the clients stay on `member`.
-fn why_not_taken_from(member: &Name, state: Option<&ResourceState>) -> String {
+fn why_not_taken_from(member: &Name, state: Option<&ResourceAssignmentFacts>) -> String {
     if state.is_some_and(|state| state.former_assignee.as_ref() == Some(member)) {
         format!("the move is cancelled while the last read still shows {member}")
     } else {

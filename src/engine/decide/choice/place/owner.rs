@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::choose::{
-    KeepClientsReason, MoveDecision, MoveMotive, MoveObstacle, MoveSource, ReturnTarget, TargetOffer,
+    CurrentClientHolder, FailbackTarget, MoveDecision, MoveMotive, MoveObstacle, MoveVetoReason, TargetOffer,
 };
 use super::passed_over::PickedOwner;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
 use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::choice::stuck::stranded::RouteState;
@@ -22,14 +22,14 @@ pub(crate) struct OwnerObservations<'a> {
     /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
     pub stranded_timers: &'a StrandedRouteTimers,
-    pub return_timers: &'a ReturnTimers,
+    pub return_timers: &'a VipFailbackTimers,
 }
 
 /// For each member to which the VIP might return, since when nothing has spoken against that. The times begin with the claim.
 #[derive(Debug, Default)]
-pub(crate) struct ReturnTimers(BTreeMap<Name, Time>);
+pub(crate) struct VipFailbackTimers(BTreeMap<Name, Time>);
 
-impl ReturnTimers {
+impl VipFailbackTimers {
     pub(crate) fn update(&mut self, facts: &PlacementFacts<'_>) {
         let fit = facts.members.others.iter().filter(|member| facts.is_fit_for_return(member));
         let since = |name: &Name| self.0.get(name).copied().unwrap_or(facts.now);
@@ -56,7 +56,7 @@ pub(crate) struct HandoverPlan {
 #[derive(Debug)]
 pub(crate) struct Successor {
     pub name: Name,
-    pub filter: SuccessorFilter,
+    pub filter: HandoverPurpose,
     pub departure: DepartureKind,
     /// One sentence for each other member.
     pub passed_over: Vec<String>,
@@ -76,7 +76,7 @@ impl PlacementFacts<'_> {
         // A planned departure would be called off for a mere difference.
         let departure =
             if motive == MoveMotive::ServiceLoss { DepartureKind::Forced } else { DepartureKind::Planned };
-        let filter = SuccessorFilter::ServingOwner;
+        let filter = HandoverPurpose::ServingOwner;
         let PickedOwner { name, passed_over } = self.pick_among_all(&decision, &filter).ok()?;
         let reason = self.why_vip_leaves(motive, &name);
         turn.or(Some(HandoverPlan { target: Successor { name, filter, departure, passed_over }, reason }))
@@ -95,8 +95,8 @@ impl PlacementFacts<'_> {
     }
 
     pub(crate) fn decide_as_owner(&self, state: &OwnerObservations<'_>) -> MoveDecision<'_> {
-        let source = MoveSource { keep_reason: self.why_owner_keeps(state), ..self.local_source() };
-        let mut offers = self.offers(&SuccessorFilter::ServingOwner);
+        let source = CurrentClientHolder { keep_reason: self.why_owner_keeps(state), ..self.local_source() };
+        let mut offers = self.offers(&HandoverPurpose::ServingOwner);
         for offer in offers.iter_mut().filter(|offer| self.may_return_to(offer)) {
             offer.return_target = self.return_target(offer, state);
             offer.regain_wait = self.regain_with_vip(offer.name).map(|(wait, _)| wait);
@@ -104,14 +104,14 @@ impl PlacementFacts<'_> {
         self.choose_owner(&source, &offers)
     }
 
-    fn why_owner_keeps(&self, state: &OwnerObservations<'_>) -> Option<KeepClientsReason> {
+    fn why_owner_keeps(&self, state: &OwnerObservations<'_>) -> Option<MoveVetoReason> {
         if self.is_paused() {
-            Some(KeepClientsReason::Paused)
+            Some(MoveVetoReason::Paused)
         } else if self.waits_for_other_checks() {
-            Some(KeepClientsReason::FailureInDoubt)
+            Some(MoveVetoReason::FailureInDoubt)
         } else {
             (self.local.ineligible.is_none() && self.is_moving_routes_for_others(state))
-                .then_some(KeepClientsReason::MovingRoutesForOthers)
+                .then_some(MoveVetoReason::MovingRoutesForOthers)
         }
     }
 
@@ -140,14 +140,18 @@ impl PlacementFacts<'_> {
 
     /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
     /// Elastic IPs.
-    fn return_target(&self, offer: &TargetOffer<'_>, state: &OwnerObservations<'_>) -> Option<ReturnTarget> {
+    fn return_target(
+        &self,
+        offer: &TargetOffer<'_>,
+        state: &OwnerObservations<'_>,
+    ) -> Option<FailbackTarget> {
         let priority = match self.higher_priority(offer.name) {
             Some(priority) => priority,
             None if self.has_kept_elastic_ips(offer.name) => 0,
             None => return None,
         };
         let fit_for = state.return_timers.0.get(offer.name).map(|since| self.now.since(*since));
-        Some(ReturnTarget {
+        Some(FailbackTarget {
             priority,
             wait: self.return_wait(offer.name).saturating_sub(fit_for.unwrap_or_default()),
         })
@@ -160,11 +164,11 @@ impl PlacementFacts<'_> {
         if !may_be_home || !is_sound(member) {
             return false;
         }
-        let return_target = Some(ReturnTarget { priority: 0, wait: Duration::ZERO });
-        let offer = TargetOffer { return_target, ..self.offer(member, &SuccessorFilter::ServingOwner) };
+        let return_target = Some(FailbackTarget { priority: 0, wait: Duration::ZERO });
+        let offer = TargetOffer { return_target, ..self.offer(member, &HandoverPurpose::ServingOwner) };
         member.is_drained
             || self
-                .choose_owner(&MoveSource::with_grade(ServiceGrade::Healthy), &[offer])
+                .choose_owner(&CurrentClientHolder::with_grade(ServiceGrade::Healthy), &[offer])
                 .immediate_target()
                 .is_some()
     }

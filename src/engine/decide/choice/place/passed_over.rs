@@ -4,7 +4,7 @@
 use super::choose::{MoveDecision, OfferObjection, StayReason, TargetOffer};
 use crate::decide::RequestRefusal;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::members::MemberState;
 use vipd_model::Name;
 
@@ -80,7 +80,7 @@ impl PlacementFacts<'_> {
     pub(crate) fn pick<'d, 's>(
         &self,
         decision: &'d MoveDecision<'s>,
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
         left_out: impl Fn(&MemberState<'_>) -> String,
     ) -> Result<PickedOwner, &'d StayReason<'s>> {
         let (to, passed_over) = match decision {
@@ -96,7 +96,7 @@ impl PlacementFacts<'_> {
         &self,
         member: &MemberState<'_>,
         passed_over: &[(TargetOffer<'_>, PassOverReason)],
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
         left_out: impl Fn(&MemberState<'_>) -> String,
     ) -> String {
         let Some((offer, reason)) = passed_over.iter().find(|(offer, _)| offer.name == member.name()) else {
@@ -110,7 +110,7 @@ impl PlacementFacts<'_> {
     pub(crate) fn pick_among_all<'d, 's>(
         &self,
         decision: &'d MoveDecision<'s>,
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
     ) -> Result<PickedOwner, &'d StayReason<'s>> {
         self.pick(decision, filter, |_| String::new())
     }

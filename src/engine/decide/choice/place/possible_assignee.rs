@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::choose::{KeepClientsReason, MoveObstacle, MoveSource, ReturnTarget, TargetOffer, choose};
+use super::choose::{CurrentClientHolder, FailbackTarget, MoveObstacle, MoveVetoReason, TargetOffer, choose};
 use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::drawbacks::{MemberDrawbacks, TargetDrawback};
 use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
@@ -23,7 +23,7 @@ pub(crate) struct PossibleAssignee {
     pub departure: Option<DepartureKind>,
     pub drawbacks: MemberDrawbacks,
     pub notice: HostNoticeUrgency,
-    pub keep_reason: Option<KeepClientsReason>,
+    pub keep_reason: Option<MoveVetoReason>,
     /// The rest of its waiting time, if the member has just failed.
     pub hold_left: Duration,
     /// How much longer the member has to serve before resources return to it. `None` if they do not return at present.
@@ -43,7 +43,7 @@ impl PossibleAssignee {
             drawbacks: record.drawbacks.clone(),
             notice: HostNoticeUrgency::Stays,
             keep_reason: (record.standing == MemberStanding::InDoubt)
-                .then_some(KeepClientsReason::FailureInDoubt),
+                .then_some(MoveVetoReason::FailureInDoubt),
             hold_left: Duration::ZERO,
             return_wait: None,
             has_stalled: false,
@@ -51,11 +51,11 @@ impl PossibleAssignee {
     }
 
     /// Describes `assignee` as the member that has the clients. Without an assignee, they get nothing.
-    pub(crate) fn source(assignee: Option<&Self>) -> MoveSource {
+    pub(crate) fn source(assignee: Option<&Self>) -> CurrentClientHolder {
         let Some(&Self { grade, departure, notice, keep_reason, .. }) = assignee else {
-            return MoveSource::with_grade(ServiceGrade::Down);
+            return CurrentClientHolder::with_grade(ServiceGrade::Down);
         };
-        MoveSource { departure, notice, keep_reason, obstacle: obstacle_of(grade), grade }
+        CurrentClientHolder { departure, notice, keep_reason, obstacle: obstacle_of(grade), grade }
     }
 
     /// What the clients of `assignee` would get from this member.
@@ -82,7 +82,7 @@ impl PossibleAssignee {
     /// Like [`Self::offer_to`], for clients that belong on this member.
     pub(crate) fn return_offer_to(&self, assignee: Option<&Self>) -> Option<TargetOffer<'_>> {
         Some(TargetOffer {
-            return_target: Some(ReturnTarget { priority: 0, wait: self.return_wait? }),
+            return_target: Some(FailbackTarget { priority: 0, wait: self.return_wait? }),
             ..self.offer_to(assignee)
         })
     }
@@ -112,7 +112,7 @@ impl PlacementFacts<'_> {
         let is_paused = self.is_paused() && record.stays_in_pause();
         PossibleAssignee {
             notice: self.members.get(name).map_or_default(MemberState::notice_urgency),
-            keep_reason: is_paused.then_some(KeepClientsReason::Paused).or(assignee.keep_reason),
+            keep_reason: is_paused.then_some(MoveVetoReason::Paused).or(assignee.keep_reason),
             hold_left: if record.has_failed {
                 wait.unwrap_or(self.return_wait(name))
             } else {

@@ -2,14 +2,13 @@
 
 use super::assignees::ExplainedObstacle;
 use super::choose::{
-    KeepClientsReason, MoveDecision, MoveMotive, MoveObstacle, OfferObjection, StayReason, TargetOffer,
-    choose,
+    MoveDecision, MoveMotive, MoveObstacle, MoveVetoReason, OfferObjection, StayReason, TargetOffer, choose,
 };
 use super::owner::OwnerObservations;
 use super::possible_assignee::PossibleAssignee;
 use crate::decide::RequestRefusal;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::drawbacks::describe_absent_haproxy;
 use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::standing::MemberStandings;
@@ -74,7 +73,7 @@ impl PlacementFacts<'_> {
     /// Like [`Self::blocker_in`], for the clients that go where the VIP goes.
     pub(crate) fn vip_blocker(&self) -> Option<MoveBlocker> {
         self.blocker_in(
-            &self.choose_owner(&self.local_source(), &self.offers(&SuccessorFilter::ServingOwner)),
+            &self.choose_owner(&self.local_source(), &self.offers(&HandoverPurpose::ServingOwner)),
             |_| false,
         )
     }
@@ -84,7 +83,7 @@ impl PlacementFacts<'_> {
         let decision = self.decide_as_owner(state);
         let MoveDecision::Stay(stay) = &decision else { return None };
         let explain = |offer: &TargetOffer<'_>, objection| {
-            self.explain_for_vip(offer, objection, &SuccessorFilter::ServingOwner).without_quote()
+            self.explain_for_vip(offer, objection, &HandoverPurpose::ServingOwner).without_quote()
         };
         Some(StayingClients {
             member: self.me().clone(),
@@ -120,7 +119,7 @@ impl PlacementFacts<'_> {
     }
 
     /// Explains why no other member can take the VIP, with one reason for each.
-    pub(super) fn why_no_successor(&self, stay: &StayReason<'_>, filter: &SuccessorFilter) -> String {
+    pub(super) fn why_no_successor(&self, stay: &StayReason<'_>, filter: &HandoverPurpose) -> String {
         join_objections(stay, "; ", |offer, objection| {
             self.explain_for_vip(offer, objection, filter).to_string()
         })
@@ -142,7 +141,7 @@ impl PlacementFacts<'_> {
         &self,
         offer: &TargetOffer<'_>,
         objection: OfferObjection,
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
     ) -> RequestRefusal {
         self.explain(offer, objection, |member| {
             self.refusal_of(member, filter).or_else(|| self.objections(member).into_iter().next())
@@ -224,14 +223,14 @@ fn why_clients_stay(
 ) -> Option<String> {
     let why = match stay {
         StayReason::NoMotive => return None,
-        StayReason::Kept { keep_reason: KeepClientsReason::Paused, .. } => PAUSED_REASON,
-        StayReason::Kept { keep_reason: KeepClientsReason::FailureInDoubt, .. } => {
+        StayReason::Kept { keep_reason: MoveVetoReason::Paused, .. } => PAUSED_REASON,
+        StayReason::Kept { keep_reason: MoveVetoReason::FailureInDoubt, .. } => {
             "vipd is not yet sure that this member has failed, and that no other has"
         }
-        StayReason::Kept { keep_reason: KeepClientsReason::ElasticIpStillServed, .. } => {
+        StayReason::Kept { keep_reason: MoveVetoReason::ElasticIpStillServed, .. } => {
             "HAProxy there may still serve, and a move would reset every connection"
         }
-        StayReason::Kept { keep_reason: KeepClientsReason::MovingRoutesForOthers, .. } => {
+        StayReason::Kept { keep_reason: MoveVetoReason::MovingRoutesForOthers, .. } => {
             "the owner first finishes moving the routes of other members"
         }
         StayReason::NoTarget { motive: MoveMotive::ServiceLoss | MoveMotive::Return, .. } => {

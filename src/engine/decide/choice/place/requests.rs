@@ -9,7 +9,7 @@ use super::passed_over::PickedOwner;
 use super::possible_assignee::PossibleAssignee;
 use crate::decide::RequestRefusal;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::members::DepartureKind;
 use crate::decide::choice::evidence::standing::MemberStandings;
 use vipd_model::Name;
@@ -24,10 +24,10 @@ impl PlacementFacts<'_> {
         if let Some(name) = named {
             let PickedOwner { name, passed_over } =
                 self.pick_outright(name, |other| format!("{} was not named by the operator", other.name()));
-            let named = Successor { name, filter: SuccessorFilter::NamedByOperator, departure, passed_over };
+            let named = Successor { name, filter: HandoverPurpose::NamedByOperator, departure, passed_over };
             return self.check_successor(&named).map(|()| named);
         }
-        let filter = SuccessorFilter::ServingOwner;
+        let filter = HandoverPurpose::ServingOwner;
         let mut offers = self.offers(&filter);
         // A requested move takes the Elastic IPs along. So their member comes first even if its vipd has just restarted.
         for offer in offers.iter_mut().filter(|offer| self.has_elastic_ips(offer.name)) {

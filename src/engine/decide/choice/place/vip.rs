@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use super::choose::{MoveDecision, MoveObstacle, MoveSource, TargetOffer, choose};
+use super::choose::{CurrentClientHolder, MoveDecision, MoveObstacle, TargetOffer, choose};
 use super::passed_over::{NAME_SORTS_LATER, PickedOwner, TieBreaker};
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::drawbacks::TargetDrawback;
 use crate::decide::choice::evidence::members::{DepartureKind, MemberState, RouteTableAccess};
 use crate::decide::choice::evidence::service::ServiceGrade;
@@ -47,27 +47,27 @@ impl PlacementFacts<'_> {
     /// Calls [`choose`] for the VIP.
     pub(super) fn choose_owner<'s>(
         &self,
-        source: &MoveSource,
+        source: &CurrentClientHolder,
         offers: &[TargetOffer<'s>],
     ) -> MoveDecision<'s> {
         choose(source, offers, |name| self.members.get(name).map(|member| self.tie_breaker(member)))
     }
 
     /// The local member, as the one that has the VIP. A drained member has to give the VIP up.
-    pub(super) fn local_source(&self) -> MoveSource {
-        MoveSource {
+    pub(super) fn local_source(&self) -> CurrentClientHolder {
+        CurrentClientHolder {
             departure: self.local.ineligible.as_ref().map(|_| DepartureKind::Planned),
             notice: self.members.local.notice_urgency(),
-            ..MoveSource::with_grade(self.local_grade())
+            ..CurrentClientHolder::with_grade(self.local_grade())
         }
     }
 
     /// The offers of all other members.
-    pub(super) fn offers(&self, filter: &SuccessorFilter) -> Vec<TargetOffer<'_>> {
+    pub(super) fn offers(&self, filter: &HandoverPurpose) -> Vec<TargetOffer<'_>> {
         self.members.others.iter().map(|member| self.offer(member, filter)).collect()
     }
 
-    pub(super) fn offer<'s>(&self, member: &MemberState<'s>, filter: &SuccessorFilter) -> TargetOffer<'s> {
+    pub(super) fn offer<'s>(&self, member: &MemberState<'s>, filter: &HandoverPurpose) -> TargetOffer<'s> {
         let obstacle = if self.refusal_of(member, filter).is_some() {
             MoveObstacle::Barred
         } else if member.access == RouteTableAccess::NoTable || member.grade() == ServiceGrade::Down {
@@ -121,7 +121,7 @@ impl PlacementFacts<'_> {
     /// For a member that is not wanted at all, `key` returns the words that follow its name in the journal.
     pub(crate) fn pick_best_by<K: TieBreaker>(
         &self,
-        filter: &SuccessorFilter,
+        filter: &HandoverPurpose,
         key: impl Fn(&MemberState<'_>) -> Result<K, &'static str>,
     ) -> Option<PickedOwner> {
         let passing = self.members.others.iter().filter(|member| self.refusal_of(member, filter).is_none());
@@ -129,7 +129,8 @@ impl PlacementFacts<'_> {
         let lowest = keyed.iter().map(|(key, _)| key).min()?;
         let first = keyed.iter().filter(|(key, _)| key == lowest);
         let offers: Vec<_> = first.map(|(_, member)| self.offer(member, filter)).collect();
-        let source = MoveSource::with_grade(ServiceGrade::Healthy).with_departure(DepartureKind::Forced);
+        let source =
+            CurrentClientHolder::with_grade(ServiceGrade::Healthy).with_departure(DepartureKind::Forced);
         let left_out = |member: &MemberState<'_>| match key(member) {
             Ok(key) => format!("{} comes later, because {}", member.name(), key.behind(lowest)),
             Err(predicate) => format!("{} {predicate}", member.name()),

@@ -4,7 +4,7 @@
 use crate::decide::choice::PlacementFacts;
 use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::service::ServiceGrade;
-use vipd_model::route::ErrorExplanation;
+use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -27,8 +27,8 @@ pub(crate) struct RouteState<'a> {
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
     /// Why the last swap failed.
-    pub swap_error: Option<&'a ErrorExplanation>,
-    pub read_error: Option<&'a ErrorExplanation>,
+    pub swap_error: Option<&'a CloudErrorExplanation>,
+    pub read_error: Option<&'a CloudErrorExplanation>,
 }
 
 /// Where a route leads.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::stranded::{RouteState, RouteTarget};
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::eligible::objections::SuccessorFilter;
+use crate::decide::choice::eligible::objections::HandoverPurpose;
 use crate::decide::choice::evidence::members::{DepartureKind, MemberState};
 use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::choice::place::owner::{HandoverPlan, OwnerObservations, Successor};
@@ -43,15 +43,15 @@ impl RouteOutage<'_> {
         self.working.iter().any(|state| state.target != RouteTarget::Member(member))
     }
 
-    fn filter(&self) -> SuccessorFilter {
-        if self.needs_only_ec2_calls { SuccessorFilter::Ec2Caller } else { SuccessorFilter::Turn }
+    fn filter(&self) -> HandoverPurpose {
+        if self.needs_only_ec2_calls { HandoverPurpose::Ec2Caller } else { HandoverPurpose::Turn }
     }
 }
 
 /// A turn has compared its target with the owner route by route, so the handover need not compare them again.
 fn handover_for_turn(
     PickedOwner { name, passed_over }: PickedOwner,
-    filter: SuccessorFilter,
+    filter: HandoverPurpose,
     reason: SwitchoverReason,
 ) -> HandoverPlan {
     HandoverPlan { target: Successor { name, filter, departure: DepartureKind::Forced, passed_over }, reason }
@@ -124,7 +124,7 @@ impl PlacementFacts<'_> {
         }
         let to = self.pick_intermediary(&outage)?;
         let why = format!("it has lost touch with a healthy member, and {} has not", to.name);
-        Some(handover_for_turn(to, SuccessorFilter::Voter, SwitchoverCause::Unserved.reason(self.me(), &why)))
+        Some(handover_for_turn(to, HandoverPurpose::Voter, SwitchoverCause::Unserved.reason(self.me(), &why)))
     }
 
     /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
@@ -243,7 +243,7 @@ impl PlacementFacts<'_> {
     /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
     /// itself must not own the VIP.
     fn pick_intermediary(&self, outage: &RouteOutage<'_>) -> Option<PickedOwner> {
-        self.pick_best_by(&SuccessorFilter::Voter, |member| {
+        self.pick_best_by(&HandoverPurpose::Voter, |member| {
             if !member.healthy_peers().any(|name| self.is_voter_beyond_reach(name)) {
                 Err("does not reach that member either")
             } else if !self.may_have_turn(member.name(), outage.is_partial()) {

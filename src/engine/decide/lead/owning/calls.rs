@@ -6,7 +6,7 @@ use crate::decide::timing::{ADDRESS_WAIT, REFUSED_ADDRESS_WAIT, SIGNATURE_LIFETI
 use crate::decide::{Effect, Engine, OwnershipStage, StepTime};
 use crate::ledger::{LedgerCommand, REQUEST_IDS_KEPT};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{CloudError, ErrorExplanation, ROUTES_MAX, RouteSwap, SwapOutcome};
+use vipd_model::route::{CloudError, CloudErrorExplanation, ROUTES_MAX, RouteSwap, SwapOutcome};
 use vipd_model::{Epoch, ObservedRoute};
 
 impl Engine {
@@ -139,7 +139,7 @@ impl Engine {
                 self.routes.set_error(route, error.explain());
             }
             SwapOutcome::Fenced(why) => {
-                self.routes.set_error(route, ErrorExplanation::of_text(why.to_string()));
+                self.routes.set_error(route, CloudErrorExplanation::of_text(why.to_string()));
             }
             SwapOutcome::Unknown(error) => {
                 o.unknown_calls_expire_at = now.time + SIGNATURE_LIFETIME;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::OwningStage;
 use crate::decide::swaps::plan::RouteFix;
-use crate::decide::swaps::record::{CONTENTION_THRESHOLD, RouteRecord};
+use crate::decide::swaps::record::{CONTENTION_THRESHOLD, RouteSwapRecord};
 use crate::decide::{Effect, Engine, LogNotice, StepTime};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::route::{ErrorExplanation, ROUTES_MAX, RouteSwap, create_command};
+use vipd_model::route::{CloudErrorExplanation, ROUTES_MAX, RouteSwap, create_command};
 use vipd_model::{ObservedRoute, RouteKey, Time};
 
 impl Engine {
@@ -91,7 +91,7 @@ impl Engine {
     /// just be stale, and AWS may bill each repeated association. However, returns false if the read shows the Elastic
     /// IP on neither its old target nor a serving member. In that case a delayed call has overwritten our association,
     /// so we must repeat it.
-    fn may_be_associated(&self, now: Time, swap: &RouteSwap, record: &RouteRecord) -> bool {
+    fn may_be_associated(&self, now: Time, swap: &RouteSwap, record: &RouteSwapRecord) -> bool {
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route));
         swap.route.is_elastic()
             && record.has_just_pointed_at(&swap.eni, now)
@@ -129,7 +129,7 @@ impl Engine {
     }
 
     /// Returns instructions for the operator to fix a route that vipd cannot correct.
-    fn how_to_correct(&self, route: &RouteKey) -> ErrorExplanation {
+    fn how_to_correct(&self, route: &RouteKey) -> CloudErrorExplanation {
         let assignee = self.assignee_of(route);
         let destination = self.destination(route, self.assignee_of(route));
         let RouteKey::Overlay { table, vip } = route else {
@@ -138,11 +138,11 @@ impl Engine {
                 .zip(destination)
                 .and_then(|(observed, to)| observed.foreign_ip_on(&to))
             {
-                Some(foreign) => ErrorExplanation::new(
+                Some(foreign) => CloudErrorExplanation::new(
                     format!("it would displace {foreign} on {assignee}"),
                     "assign another secondary address there",
                 ),
-                None => ErrorExplanation::new(
+                None => CloudErrorExplanation::new(
                     "the Elastic IP does not exist in this region and account",
                     "correct vip.elastic_ips",
                 ),
@@ -155,7 +155,7 @@ impl Engine {
             format!(": the VIP is only advertised there, by {by}, and EC2 does not replace such a route")
         });
         let remedy = format!("create it with {command}, or set aws.create_missing = true");
-        ErrorExplanation::new(format!("the route is missing{why}"), remedy)
+        CloudErrorExplanation::new(format!("the route is missing{why}"), remedy)
     }
 }
 

@@ -8,12 +8,12 @@ mod records;
 use std::collections::BTreeSet;
 
 use super::assigning::RouteAssigner;
-use super::move_times::MoveTimes;
-use super::proposal::ProposalTimer;
+use super::move_times::MoveTimestamps;
+use super::proposal::ProposalRetryTimer;
 use crate::decide::choice::PlacementFacts;
-use crate::decide::choice::place::owner::{HandoverPlan, ReturnTimers};
+use crate::decide::choice::place::owner::{HandoverPlan, VipFailbackTimers};
 use crate::decide::choice::stuck::turns::StrandedRouteTimers;
-use crate::decide::ec2::inherited::InheritedMoves;
+use crate::decide::ec2::inherited::InheritedRouteMoves;
 use crate::decide::swaps::RouteSwapTracker;
 use crate::decide::swaps::record::SwapProgress;
 use crate::decide::swaps::refusals::RefusedSwapTargets;
@@ -30,32 +30,37 @@ pub(crate) struct OwningStage {
     epoch: Epoch,
     term: Term,
     since: Time,
-    move_times: MoveTimes,
+    move_times: MoveTimestamps,
     swaps: RouteSwapTracker,
-    inherited: InheritedMoves,
+    inherited: InheritedRouteMoves,
     assigner: RouteAssigner,
     stranded_timers: StrandedRouteTimers,
     refused_targets: RefusedSwapTargets,
     /// Retry state for the log entry that records the end of the move.
-    moved_proposal: ProposalTimer,
+    moved_proposal: ProposalRetryTimer,
     /// Retry state for the log entry that records finished EC2 calls.
-    outcome_proposal: ProposalTimer,
+    outcome_proposal: ProposalRetryTimer,
     /// Retry state for the log entry that withdraws a cancelled handover.
-    recall_proposal: ProposalTimer,
+    recall_proposal: ProposalRetryTimer,
     /// The latest time at which an EC2 call with an unknown outcome could still take effect.
     unknown_calls_expire_at: Time,
     /// The earliest time at which the owner may start an automatic handover.
     handover_not_before: Time,
     /// How many handovers were called off under this claim.
     cancelled_handovers: u32,
-    return_timers: ReturnTimers,
+    return_timers: VipFailbackTimers,
     request_ids: Vec<String>,
     in_sync: bool,
     has_to_correct: bool,
 }
 
 impl OwningStage {
-    pub(crate) fn begin(now: StepTime, claim: &Claim, mut move_times: MoveTimes, engine: &Engine) -> Self {
+    pub(crate) fn begin(
+        now: StepTime,
+        claim: &Claim,
+        mut move_times: MoveTimestamps,
+        engine: &Engine,
+    ) -> Self {
         move_times.claimed_at = now.time;
         Self {
             epoch: claim.epoch,
@@ -63,7 +68,7 @@ impl OwningStage {
             since: now.time,
             move_times,
             swaps: engine.first_swaps(now.time, claim.kind),
-            inherited: InheritedMoves::at_claim(now.time, &engine.ledger.assignment),
+            inherited: InheritedRouteMoves::at_claim(now.time, &engine.ledger.assignment),
             assigner: RouteAssigner::begin(
                 now.time,
                 claim,
@@ -72,13 +77,13 @@ impl OwningStage {
             ),
             stranded_timers: StrandedRouteTimers::default(),
             refused_targets: RefusedSwapTargets::default(),
-            moved_proposal: ProposalTimer::new(now.time),
-            outcome_proposal: ProposalTimer::new(now.time),
-            recall_proposal: ProposalTimer::new(now.time),
+            moved_proposal: ProposalRetryTimer::new(now.time),
+            outcome_proposal: ProposalRetryTimer::new(now.time),
+            recall_proposal: ProposalRetryTimer::new(now.time),
             unknown_calls_expire_at: now.time + SIGNATURE_LIFETIME,
             handover_not_before: now.time,
             cancelled_handovers: 0,
-            return_timers: ReturnTimers::default(),
+            return_timers: VipFailbackTimers::default(),
             request_ids: Vec::new(),
             in_sync: false,
             has_to_correct: true,
@@ -106,7 +111,7 @@ impl OwningStage {
         &mut self.swaps
     }
 
-    pub(crate) fn inherited(&self) -> &InheritedMoves {
+    pub(crate) fn inherited(&self) -> &InheritedRouteMoves {
         &self.inherited
     }
 
@@ -126,7 +131,7 @@ impl OwningStage {
         &self.stranded_timers
     }
 
-    pub(crate) fn return_timers(&self) -> &ReturnTimers {
+    pub(crate) fn return_timers(&self) -> &VipFailbackTimers {
         &self.return_timers
     }
 
@@ -161,7 +166,7 @@ impl OwningStage {
     /// Delays the next automatic handover after one has been cancelled. The wait for a return starts over.
     pub(crate) fn delay_next_handover(&mut self, now: StepTime) {
         self.cancelled_handovers = self.cancelled_handovers.saturating_add(1);
-        self.return_timers = ReturnTimers::default();
+        self.return_timers = VipFailbackTimers::default();
         self.handover_not_before = now.time + HANDOVER_RETRY.delay_after(self.cancelled_handovers);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::OwningStage;
-use crate::decide::lead::proposal::ProposalTimer;
+use crate::decide::lead::proposal::ProposalRetryTimer;
 use crate::decide::timing::{MOVE_LIMIT, SIGNATURE_LIFETIME};
 use crate::decide::{Effect, Engine, LogNotice, StepTime};
 use crate::ledger::{Claim, LedgerCommand};
@@ -72,7 +72,7 @@ impl Engine {
     fn record_calls(&self, now: StepTime, claim: &Claim, o: &mut OwningStage, out: &mut Vec<Effect>) {
         let settled = o.swaps.settled(&self.ledger.unsettled);
         if settled.is_empty() {
-            o.outcome_proposal = ProposalTimer::new(now.time);
+            o.outcome_proposal = ProposalRetryTimer::new(now.time);
         } else if !o.swaps.is_busy() && claim.done && o.outcome_proposal.is_due(now.time) {
             let outcome = LedgerCommand::Outcome { epoch: o.epoch, serial: claim.serial, settled };
             out.push(o.outcome_proposal.propose(now.time, outcome));

@@ -2,7 +2,7 @@
 
 use super::*;
 use vipd_engine::decide::PortProbeView;
-use vipd_model::{FrontendCounters, HealthSummary, ProxyStates};
+use vipd_model::{DownProxiesSummary, FrontendCounters, HealthSummary};
 
 const ANSWERED: FrontendCounters =
     FrontendCounters { is_http: true, requests: 4, answered: 4, errors: 0, denied: 0 };
@@ -16,18 +16,18 @@ impl Scene {
         let mut scene = Self::steady();
         let service_frontends = Some(["web".to_owned()].into());
         scene.step(Event::PortsProbed(PortProbeView { service_frontends, ..PortProbeView::default() }));
-        scene.serve(1, "web", NOBODY, &ProxyStates::default());
+        scene.serve(1, "web", NOBODY, &DownProxiesSummary::default());
         scene
     }
 
     /// Lets `seconds` pass, in each of which `frontend` has the traffic `each`.
-    fn serve(&mut self, seconds: u32, frontend: &str, each: FrontendCounters, proxies: &ProxyStates) {
+    fn serve(&mut self, seconds: u32, frontend: &str, each: FrontendCounters, proxies: &DownProxiesSummary) {
         for _ in 0..seconds {
             let before =
                 self.engine.health_summary().proxies_down.iter().flat_map(|down| down.traffic.get(frontend));
             let traffic =
                 [(frontend.to_owned(), each.plus(before.copied().next().unwrap_or_default()))].into();
-            let proxies_down = Some(ProxyStates { traffic, ..proxies.clone() });
+            let proxies_down = Some(DownProxiesSummary { traffic, ..proxies.clone() });
             self.check(HealthSummary { proxies_down, ..Health::Healthy.into() });
         }
     }
@@ -36,9 +36,9 @@ impl Scene {
 #[test]
 fn a_failing_frontend_is_only_a_suspicion() {
     let mut scene = Scene::with_frontend();
-    scene.serve(15, "web", FAILED, &ProxyStates::default());
+    scene.serve(15, "web", FAILED, &DownProxiesSummary::default());
     assert_eq!(scene.view().verdict().into_str(), "served");
-    scene.serve(1, "web", FAILED, &ProxyStates::default());
+    scene.serve(1, "web", FAILED, &DownProxiesSummary::default());
     let status = scene.view().status();
     assert_eq!((&*status.clients, &*status.state, status.outage_suspected), ("unknown", "steady", false));
     assert!(
@@ -46,7 +46,7 @@ fn a_failing_frontend_is_only_a_suspicion() {
         "{status:#?}"
     );
     assert!(scene.view().cause_of_verdict().contains("frontend web"));
-    scene.serve(3, "web", ANSWERED, &ProxyStates::default());
+    scene.serve(3, "web", ANSWERED, &DownProxiesSummary::default());
     assert_eq!(scene.view().verdict().into_str(), "served");
 }
 
@@ -56,13 +56,13 @@ fn other_traffic_raises_no_suspicion() {
         [("web", DENIED), ("statistics", FAILED), ("web", FrontendCounters { is_http: false, ..FAILED })]
     {
         let mut scene = Scene::with_frontend();
-        scene.serve(30, frontend, each, &ProxyStates::default());
+        scene.serve(30, frontend, each, &DownProxiesSummary::default());
         assert_eq!(scene.view().verdict().into_str(), "served", "{frontend}: {each:?}");
     }
     let mut scene = Scene::with_frontend();
     for _ in 0..9 {
-        scene.serve(1, "web", FrontendCounters { requests: 1, ..FAILED }, &ProxyStates::default());
-        scene.serve(3, "web", NOBODY, &ProxyStates::default());
+        scene.serve(1, "web", FrontendCounters { requests: 1, ..FAILED }, &DownProxiesSummary::default());
+        scene.serve(3, "web", NOBODY, &DownProxiesSummary::default());
     }
     assert_eq!(scene.view().verdict().into_str(), "served", "a few requests");
 }
@@ -70,8 +70,13 @@ fn other_traffic_raises_no_suspicion() {
 #[test]
 fn without_servers_the_frontends_decide() {
     let why = "backend certbot has no server that is up".to_owned();
-    let no_server =
-        ProxyStates { count: 1, is_total: true, are_all_servers_down: true, why, ..Default::default() };
+    let no_server = DownProxiesSummary {
+        count: 1,
+        is_total: true,
+        are_all_servers_down: true,
+        why,
+        ..Default::default()
+    };
     for (frontend, each, verdict) in [
         ("web", ANSWERED, "served"),
         ("web", FAILED, "probably-not-served"),
@@ -85,7 +90,7 @@ fn without_servers_the_frontends_decide() {
         ("statistics", ANSWERED, "unknown"),
     ] {
         let mut scene = Scene::with_frontend();
-        scene.serve(20, frontend, ANSWERED, &ProxyStates::default());
+        scene.serve(20, frontend, ANSWERED, &DownProxiesSummary::default());
         scene.serve(8, frontend, each, &no_server);
         assert_eq!(scene.view().verdict().into_str(), verdict, "{frontend}: {each:?}");
         scene.serve(15, frontend, NOBODY, &no_server);
@@ -98,7 +103,7 @@ fn without_servers_the_frontends_decide() {
 fn servers_of_weight_0_matter_once_a_rule_turns_the_clients_away() {
     let app = || ["app".to_owned()].into();
     let backends = vipd_model::BackendStates { down: app(), weightless: app(), ..Default::default() };
-    let weightless = ProxyStates { count: 1, backends, ..Default::default() };
+    let weightless = DownProxiesSummary { count: 1, backends, ..Default::default() };
     for (each, is_failing) in [(ANSWERED, false), (NOBODY, false), (DENIED, true)] {
         let mut scene = Scene::with_frontend();
         scene.serve(8, "web", each, &weightless);
@@ -109,10 +114,10 @@ fn servers_of_weight_0_matter_once_a_rule_turns_the_clients_away() {
 #[test]
 fn earlier_answers_vouch_for_no_restarted_haproxy() {
     let mut scene = Scene::with_frontend();
-    scene.serve(20, "web", ANSWERED, &ProxyStates::default());
+    scene.serve(20, "web", ANSWERED, &DownProxiesSummary::default());
     let before = scene.engine.health_summary().proxies_down.clone().unwrap();
     scene.check(Health::Healthy.into());
-    let proxies_down = Some(ProxyStates { is_total: true, are_all_servers_down: true, ..before });
+    let proxies_down = Some(DownProxiesSummary { is_total: true, are_all_servers_down: true, ..before });
     scene.check(HealthSummary { proxies_down, ..Health::Healthy.into() });
     assert_eq!(scene.view().verdict().into_str(), "unknown");
 }

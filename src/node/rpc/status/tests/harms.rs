@@ -2,8 +2,10 @@
 
 use super::clients::{active, standby};
 use super::*;
-use vipd_engine::decide::{PortFinding, PortProbeView};
-use vipd_model::{BackendCounters, BackendStates, ExhaustedConnectionLimit, HealthSummary, ProxyStates};
+use vipd_engine::decide::{PortProbeView, UnreachablePortFinding};
+use vipd_model::{
+    BackendCounters, BackendStates, DownProxiesSummary, ExhaustedConnectionLimit, HealthSummary,
+};
 
 impl Scene {
     /// Advances the time by a second, and delivers `checkup`.
@@ -39,7 +41,7 @@ fn app_is_down(turned_away: u64, is_total: bool) -> HealthSummary {
         BackendCounters { requests: turned_away, turned_away, ..BackendCounters::default() },
     )]
     .into();
-    let down = ProxyStates { count: 1, is_total, why, counters, ..ProxyStates::default() };
+    let down = DownProxiesSummary { count: 1, is_total, why, counters, ..DownProxiesSummary::default() };
     HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 
@@ -105,7 +107,7 @@ fn a_known_limit_comes_before_the_firewall() {
     scene.renew_lease();
     let closed = proto::Member {
         closed_port: Some(80),
-        closed_port_verdict: PortFinding::Unconfirmed.into_str().to_owned(),
+        closed_port_verdict: UnreachablePortFinding::Unconfirmed.into_str().to_owned(),
         vip_local: true,
         ..standby("az-b")
     };
@@ -138,7 +140,7 @@ fn a_router_is_not_judged_by_its_leftovers() {
                 handed_over,
                 ..BackendCounters::default()
             };
-            let down = ProxyStates {
+            let down = DownProxiesSummary {
                 backends,
                 counters: [("app".to_owned(), counters)].into(),
                 ..Default::default()
@@ -171,7 +173,7 @@ fn a_required_backend_that_is_up_can_fail_its_clients() {
                 },
             )]
             .into();
-            let down = ProxyStates { backends, counters, ..ProxyStates::default() };
+            let down = DownProxiesSummary { backends, counters, ..DownProxiesSummary::default() };
             scene.check(HealthSummary { proxies_down: Some(down), ..Health::Healthy.into() });
         }
         let line = scene.first_problem("partly-served");
@@ -294,7 +296,8 @@ fn an_unmanaged_table_to_a_lost_host_is_an_outage() {
 #[test]
 fn advice_that_needs_force_names_the_price() {
     let mut scene = Scene::steady();
-    scene.check(HealthSummary { proxies_down: Some(ProxyStates::default()), ..Health::Healthy.into() });
+    scene
+        .check(HealthSummary { proxies_down: Some(DownProxiesSummary::default()), ..Health::Healthy.into() });
     scene.standbys_have_down(1);
     let vips = vec![scene.config.vip.addresses[0].to_string()];
     scene.blockers = watch::channel(vec![proto::Blocker { vips, ..proto::Blocker::default() }]).1;

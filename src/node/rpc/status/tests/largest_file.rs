@@ -3,8 +3,8 @@
 use super::*;
 use vipd_engine::decide::PortProbeView;
 use vipd_model::{
-    BackendStates, HealthSummary, PartFault, ProxyStates, REQUIRED_BACKENDS_MAX, ServerCount, ServicePart,
-    ServicePartState,
+    BackendStates, DownProxiesSummary, HealthSummary, REQUIRED_BACKENDS_MAX, ServerCount, ServicePart,
+    ServicePartFault, ServicePartState,
 };
 use vipd_raft::truncate_report;
 
@@ -24,17 +24,17 @@ fn scene(ports: u16, backends: usize, vips: usize, tables: usize) -> Scene {
         list((0..backends).map(|i| format!("{i:0100}")))
     );
     let mut scene = Scene::configured(&(file + &health), None);
-    scene.step(Event::ConfigReloaded(crate::driver::tunable(&scene.config, &scene.local_host)));
+    scene.step(Event::ConfigReloaded(crate::driver::reloadable_settings(&scene.config, &scene.local_host)));
     let up = scene.config.health.required_backends.clone();
     let others_down = up.iter().map(|name| format!("other-{name}")).collect();
     let backends = BackendStates { on_backups: up.clone(), up, others_down, ..BackendStates::default() };
-    let proxies_down = Some(ProxyStates { backends, ..ProxyStates::default() });
+    let proxies_down = Some(DownProxiesSummary { backends, ..DownProxiesSummary::default() });
     scene.step(Event::Health(HealthSummary { proxies_down, ..Health::Healthy.into() }));
     let state = |port: u16| {
         if port.is_multiple_of(2) {
             ServicePartState::Served
         } else {
-            ServicePartState::Lacking(PartFault::Unbound)
+            ServicePartState::Lacking(ServicePartFault::Unbound)
         }
     };
     let parts = (1..=ports).map(|port| (ServicePart::Port(port), state(port))).collect();
@@ -85,7 +85,7 @@ fn every_port_is_reported_unless_the_check_warns() {
 fn report_with_counts(scene: &mut Scene, count: u32) -> proto::Member {
     let servers = ServerCount { up: count, total: Some(count) };
     let backends = scene.config.health.required_backends.iter().map(|name| (name.clone(), servers)).collect();
-    scene.counts = watch::channel(Some(ServiceCounts { connections: count.into(), backends })).1;
+    scene.counts = watch::channel(Some(ConnectionAndServerCounts { connections: count.into(), backends })).1;
     scene.view().own_report()
 }
 

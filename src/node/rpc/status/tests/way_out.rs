@@ -45,7 +45,7 @@ impl Scene {
                 epoch: claim.epoch,
                 reason: String::new(),
                 at: WallMs(0),
-                phases: MovePhases::default(),
+                phases: MovePhaseDurations::default(),
                 request_ids: Vec::new(),
                 total_us: None,
                 stored_cause: None,

@@ -73,10 +73,11 @@ pub fn service_ports(
 ) -> Vec<proto::ServicePort> {
     let files = files::read(root);
     let undeclared = BTreeSet::new();
-    let ports = |vip: &Vip| {
-        VipBindsAndSockets::new(*vip, vips, files.config.service_binds(&undeclared), network).ports()
-    };
-    vips.iter().flat_map(ports).collect()
+    vips.iter()
+        .flat_map(|vip| {
+            VipBindsAndSockets::new(*vip, vips, files.config.service_binds(&undeclared), network).ports()
+        })
+        .collect()
 }
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
@@ -172,13 +173,16 @@ impl<'a> VipBindsAndSockets<'a> {
     /// Whether the `bind` line is meant for this VIP's clients: HAProxy uses the line, and its address is neither
     /// loopback nor another VIP.
     fn is_for_clients(&self, bind: &BindLine, vips: &[Vip]) -> bool {
-        let is_private =
-            |ip: IpAddr| ip.is_loopback() || ip != self.vip.ip() && vips.iter().any(|vip| vip.ip() == ip);
         let sockets = self.sockets_of(bind);
         if sockets.is_empty() {
-            return !bind.is_conditional && !bind.ip.is_some_and(is_private);
+            return !bind.is_conditional
+                && !bind.ip.is_some_and(|ip| self.is_loopback_or_other_vip(ip, vips));
         }
-        !sockets.iter().all(|socket| is_private(socket.address.ip()))
+        !sockets.iter().all(|socket| self.is_loopback_or_other_vip(socket.address.ip(), vips))
+    }
+
+    fn is_loopback_or_other_vip(&self, ip: IpAddr, vips: &[Vip]) -> bool {
+        ip.is_loopback() || ip != self.vip.ip() && vips.iter().any(|vip| vip.ip() == ip)
     }
 
     /// Returns true if every port of `bind` has a socket that listens for the VIP.

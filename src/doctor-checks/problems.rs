@@ -23,22 +23,28 @@ pub(crate) fn findings(
     problem: &Problem,
     examined: &BTreeSet<String>,
 ) -> Vec<proto::Finding> {
-    let (subject, check, level, why) = meaning(problem.kind());
-    let finding = |is_grave: bool| {
-        DoctorFinding::from_problem(if is_grave { Fail } else { level }, check, problem, why)
-    };
+    let (subject, ..) = meaning(problem.kind());
     let named = status.members.iter().filter(|member| problem.members.contains(&member.name));
     let members: Vec<&Member> = match subject {
         FindingScope::Cluster => {
             return vec![
-                finding(problem.kind() == ProblemKind::MaybeNotServed && status.outage_suspected).of(""),
+                finding(problem, problem.kind() == ProblemKind::MaybeNotServed && status.outage_suspected)
+                    .of(""),
             ];
         }
         FindingScope::Members => named.collect(),
         FindingScope::UnexaminedMembers => named.filter(|member| !examined.contains(&member.name)).collect(),
     };
     let concerns_health = matches!(problem.kind(), ProblemKind::Unhealthy | ProblemKind::PortClosed);
-    members.iter().map(|member| finding(concerns_health && serves_nobody(member)).of(&member.name)).collect()
+    members
+        .iter()
+        .map(|member| finding(problem, concerns_health && serves_nobody(member)).of(&member.name))
+        .collect()
+}
+
+fn finding(problem: &Problem, is_grave: bool) -> DoctorFinding {
+    let (_, check, level, why) = meaning(problem.kind());
+    DoctorFinding::from_problem(if is_grave { Fail } else { level }, check, problem, why)
 }
 
 /// A member that only lacks a required backend is unhealthy too, but could still take over.

@@ -407,19 +407,23 @@ fn turn_check_off(eni: &EniId) -> String {
 }
 
 fn check_is_on(setting: SourceDestCheck, eni: &EniId, off: String) -> DoctorFinding {
-    let finding = |result: &str| {
-        let why = format!("EC2 drops what is sent from or to the VIP{result}");
-        DoctorFinding::new(FindingLevel::Fail, ENI, format!("the source/dest check of {eni} is on"), why, off)
-    };
-    match setting {
-        SourceDestCheck::Fix => finding("; vipd could not switch it off"),
-        SourceDestCheck::Verify => finding(": this member is not allowed to become the owner"),
+    let result = match setting {
+        SourceDestCheck::Fix => "; vipd could not switch it off",
+        SourceDestCheck::Verify => ": this member is not allowed to become the owner",
         // With the other settings, the daemon reads the interface itself.
-        SourceDestCheck::Ignore => finding(
-            "; with aws.source_dest_check = \"ignore\" this member takes the VIP all the same, and would answer nobody",
-        )
-        .blocking(BlockedClients::Vips),
-    }
+        SourceDestCheck::Ignore => {
+            "; with aws.source_dest_check = \"ignore\" this member takes the VIP all the same, and would answer nobody"
+        }
+    };
+    let why = format!("EC2 drops what is sent from or to the VIP{result}");
+    let finding = DoctorFinding::new(
+        FindingLevel::Fail,
+        ENI,
+        format!("the source/dest check of {eni} is on"),
+        why,
+        off,
+    );
+    if setting == SourceDestCheck::Ignore { finding.blocking(BlockedClients::Vips) } else { finding }
 }
 
 /// Checks the return path. A host with two interfaces may receive requests on one and send responses through the other.

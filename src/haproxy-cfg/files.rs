@@ -85,19 +85,24 @@ pub fn inspect(
     root: &FilesystemRoot,
     socket: Option<&Path>,
 ) -> Result<ConfirmedCfgFiles, HaproxyCfgUncertainty> {
-    let inspect = || {
-        let launch = launch_beside(root, socket);
-        let files = read_once(root, launch.clone());
-        if let Some(doubt) = doubt(root, &launch, &files) {
-            return Err(doubt);
-        }
-        let paths = launch.arguments.iter().chain(&launch.files);
-        let last_change =
-            paths.filter_map(|path| Some((changed(root, path)?, FilesystemRoot::shown(path)))).max();
-        Ok(ConfirmedCfgFiles { names_socket: has_socket(root, &files.config, socket), last_change, files })
-    };
     // A host that has no thread to spare is no reason to give up on the gate.
-    background::run(inspect).unwrap_or_else(|_| inspect())
+    background::run(|| inspect_on_this_thread(root, socket))
+        .unwrap_or_else(|_| inspect_on_this_thread(root, socket))
+}
+
+fn inspect_on_this_thread(
+    root: &FilesystemRoot,
+    socket: Option<&Path>,
+) -> Result<ConfirmedCfgFiles, HaproxyCfgUncertainty> {
+    let launch = launch_beside(root, socket);
+    let files = read_once(root, launch.clone());
+    if let Some(doubt) = doubt(root, &launch, &files) {
+        return Err(doubt);
+    }
+    let paths = launch.arguments.iter().chain(&launch.files);
+    let last_change =
+        paths.filter_map(|path| Some((changed(root, path)?, FilesystemRoot::shown(path)))).max();
+    Ok(ConfirmedCfgFiles { names_socket: has_socket(root, &files.config, socket), last_change, files })
 }
 
 /// Returns the doubt that vipd would have under its unit, which hides HAProxy's process. This bypasses the kept results, because
@@ -114,7 +119,7 @@ fn doubt(
     launch: &HaproxyInvocation,
     files: &HaproxyCfgFiles,
 ) -> Option<HaproxyCfgUncertainty> {
-    let mut closed = BTreeSet::from_iter(files.denied.iter().map(|file| closed_part(root, file)));
+    let mut closed: BTreeSet<String> = files.denied.iter().map(|file| closed_part(root, file)).collect();
     match &launch.doubt {
         // Name all that is closed at once, so that one command mends it.
         Some(HaproxyCfgUncertainty::Closed(of_unit)) => closed.extend(of_unit.iter().cloned()),
@@ -122,7 +127,7 @@ fn doubt(
         None if files.is_too_large => return Some(HaproxyCfgUncertainty::TooLarge),
         None => {}
     }
-    (!closed.is_empty()).then(|| HaproxyCfgUncertainty::Closed(Vec::from_iter(closed)))
+    (!closed.is_empty()).then(|| HaproxyCfgUncertainty::Closed(closed.into_iter().collect()))
 }
 
 /// A missing file may have been deleted as late as its directory has changed.

@@ -84,13 +84,15 @@ impl HttpConnector for Ec2ConnectionPool {
 /// the next call may reach a different server.
 fn allow_poisoning(request: &mut Request<SdkBody>) {
     let used = capture_connection(request);
-    let poison = move || {
-        if let Some(connection) = used.connection_metadata().as_ref() {
-            connection.poison();
-        }
-    };
     if let Some(sdk) = request.extensions().get::<CaptureSmithyConnection>() {
-        let connection = ConnectionMetadata::builder().proxied(false).poison_fn(poison).build();
+        let connection = ConnectionMetadata::builder()
+            .proxied(false)
+            .poison_fn(move || {
+                if let Some(connection) = used.connection_metadata().as_ref() {
+                    connection.poison();
+                }
+            })
+            .build();
         sdk.set_connection_retriever(move || Some(connection.clone()));
     }
 }

@@ -186,10 +186,9 @@ fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: TunnelLeg, 
     let header = match IpFamily::of(destination) {
         IpFamily::V4 => {
             let length = (IPV4_HEADER + length).to_be_bytes();
-            let with = |checksum: [u8; 2]| {
-                [&[0x45, 0][..], &length, &[0, 0, 0, 0, ttl, protocol], &checksum, &addresses].concat()
-            };
-            with((!device::sum(&with([0, 0]))).to_be_bytes())
+            let start = [&[0x45, 0][..], &length, &[0, 0, 0, 0, ttl, protocol]].concat();
+            let checksum = !device::sum(&[start.as_slice(), &[0, 0], &addresses].concat());
+            [start.as_slice(), &checksum.to_be_bytes(), &addresses].concat()
         }
         IpFamily::V6 => [&[0x60, 0, 0, 0][..], &length.to_be_bytes(), &[protocol, ttl], &addresses].concat(),
     };

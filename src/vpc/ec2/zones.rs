@@ -61,10 +61,18 @@ fn zones(tables: &[RouteTable], subnets: &[Subnet], by_id: bool) -> SubnetZones 
 
 /// The table that is explicitly associated with the subnet, or else the main table.
 pub(super) fn table_of<'a>(subnet: &str, tables: &'a [RouteTable]) -> Option<&'a RouteTable> {
-    let names_it =
-        |table: &&RouteTable| table.associations().iter().any(|one| one.subnet_id() == Some(subnet));
-    let is_main = |table: &&RouteTable| table.associations().iter().any(|one| one.main() == Some(true));
-    tables.iter().find(names_it).or_else(|| tables.iter().find(is_main))
+    tables
+        .iter()
+        .find(|table| is_associated_with(table, subnet))
+        .or_else(|| tables.iter().find(|table| is_main(table)))
+}
+
+fn is_associated_with(table: &RouteTable, subnet: &str) -> bool {
+    table.associations().iter().any(|one| one.subnet_id() == Some(subnet))
+}
+
+fn is_main(table: &RouteTable) -> bool {
+    table.associations().iter().any(|one| one.main() == Some(true))
 }
 
 #[cfg(test)]

@@ -30,7 +30,10 @@ fn lacks_owner(status: &Status) -> bool {
 }
 
 fn is_haproxy_down_everywhere(status: &Status) -> bool {
-    let is_down = |member: &Member| member.health() == HealthState::Unhealthy && !member.socket_moved;
     let mut reporting = status.members.iter().filter(|member| !member.witness && member.reachable).peekable();
-    reporting.peek().is_some() && reporting.all(is_down)
+    reporting.peek().is_some() && reporting.all(is_haproxy_down)
+}
+
+fn is_haproxy_down(member: &Member) -> bool {
+    member.health() == HealthState::Unhealthy && !member.socket_moved
 }

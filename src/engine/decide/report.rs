@@ -53,11 +53,11 @@ pub struct PeerReport {
     pub has_unknown_backends: bool,
     /// The required backends that run on backup servers alone.
     pub on_backups: BTreeSet<String>,
-    /// See [`vipd_model::Backends::other_backends_down`].
+    /// See [`vipd_model::BackendStates::others_down`].
     pub other_backends_down: BTreeSet<String>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
-    /// Whether any of the peer's backends has a working server. See [`vipd_model::Backends::has_server`].
+    /// Whether any of the peer's backends has a working server. See [`vipd_model::BackendStates::has_server`].
     pub has_server: Option<bool>,
     pub declared: DeclaredService,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
@@ -100,7 +100,7 @@ pub struct PeerReport {
     /// True if the peer's vipd is about to restart, and keeps its clients (`lead/restart.rs`).
     pub is_restarting: bool,
     /// How long the other members may take to detect a health check failure after this peer has detected it
-    /// ([`vipd_model::Checkup::spread`]).
+    /// ([`vipd_model::HealthSummary::spread`]).
     pub failure_spread: Duration,
     /// True if the peer's whole host is shutting down.
     pub is_host_stopping: bool,

@@ -215,11 +215,12 @@ impl Engine {
 
     fn note_failures(&mut self) {
         let is_local_failing = self.effective_health().is_unhealthy();
-        let is_failing = |name: &Name| match self.peers.get(name) {
-            _ if *name == self.settings.me => is_local_failing,
-            report => report.is_some_and(PeerReport::is_failing),
-        };
-        self.strikes.on_health(self.now, self.settings.reloadable.min_hold, is_failing);
+        self.strikes.on_health(self.now, self.settings.reloadable.min_hold, |name: &Name| {
+            if *name == self.settings.me {
+                return is_local_failing;
+            }
+            self.peers.get(name).is_some_and(PeerReport::is_failing)
+        });
     }
 
     fn follow_orders(&mut self, now: StepTime, out: &mut Vec<Effect>) {

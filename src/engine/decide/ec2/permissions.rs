@@ -40,7 +40,7 @@ pub(crate) struct RoutePermissions {
     /// neither allowed nor denied the change.
     not_found: BTreeMap<RouteResource, Time>,
     /// The tables whose routes the owner cannot correct, each with the time at which this member learned that.
-    awaiting_proof: BTreeMap<RouteResource, Time>,
+    needs_proof_since: BTreeMap<RouteResource, Time>,
     /// The earliest time for the next DryRun on such a table.
     next_proof_at: Time,
     /// When the next DryRun is due.
@@ -69,7 +69,7 @@ impl RoutePermissions {
         Self {
             known: BTreeMap::new(),
             not_found: BTreeMap::new(),
-            awaiting_proof: BTreeMap::new(),
+            needs_proof_since: BTreeMap::new(),
             next_proof_at: now,
             next_dry_run_at: now,
             dry_run_sent_at: None,
@@ -126,9 +126,9 @@ impl RoutePermissions {
     }
 
     /// Replaces the tables whose routes the owner cannot correct.
-    pub(crate) fn set_awaiting_proof(&mut self, now: Time, tables: Vec<RouteResource>) {
-        let known = std::mem::take(&mut self.awaiting_proof);
-        self.awaiting_proof.extend(tables.into_iter().map(|table| {
+    pub(crate) fn set_needs_proof_since(&mut self, now: Time, tables: Vec<RouteResource>) {
+        let known = std::mem::take(&mut self.needs_proof_since);
+        self.needs_proof_since.extend(tables.into_iter().map(|table| {
             let since = known.get(&table).copied().unwrap_or(now);
             (table, since)
         }));
@@ -136,7 +136,7 @@ impl RoutePermissions {
 
     /// Returns true if the owner waits for this member to check `table`.
     fn needs_proof(&self, table: &RouteResource) -> bool {
-        self.awaiting_proof.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
+        self.needs_proof_since.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
     }
 
     /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
@@ -264,7 +264,7 @@ impl Engine {
 
     fn dry_run_for_proof(&self, now: Time) -> Option<PermissionDryRun> {
         let permissions = &self.permissions;
-        if permissions.awaiting_proof.is_empty() || now < permissions.next_proof_at {
+        if permissions.needs_proof_since.is_empty() || now < permissions.next_proof_at {
             return None;
         }
         let routes =

@@ -260,10 +260,11 @@ impl CommandAdviser<'_> {
         if self.undrained.is_none() {
             return check(&engine.facts(), &engine.standings);
         }
-        let ask = |facts: &PlacementFacts<'_>, _: &_| {
-            check(facts, &engine.standings.next(facts, engine.lease_deadline()))
-        };
-        engine.after_order(|ledger| self.undrain(ledger), ask).unwrap_or(Err(RequestRefusal::NotLeader))
+        let verdict = engine.after_order(
+            |ledger| self.undrain(ledger),
+            |facts, _| check(facts, &engine.standings.next(facts, engine.lease_deadline())),
+        );
+        verdict.unwrap_or(Err(RequestRefusal::NotLeader))
     }
 
     fn undrain(&self, ledger: &mut Ledger) {

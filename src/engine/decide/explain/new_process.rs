@@ -67,9 +67,14 @@ impl Engine {
 
     fn unchecked_backend(&self) -> Option<&String> {
         let backends = &self.health_summary.proxies_down.as_ref()?.backends;
-        let is_pending =
-            |(name, idle_at): &(&String, &Option<Duration>)| **idle_at < Some(self.first_check_delay(name));
-        backends.unchecked.first().or_else(|| Some(backends.restored.iter().find(is_pending)?.0))
+        if let Some(backend) = backends.unchecked.first() {
+            return Some(backend);
+        }
+        let (backend, _) = backends
+            .restored
+            .iter()
+            .find(|(name, idle_at)| **idle_at < Some(self.first_check_delay(name)))?;
+        Some(backend)
     }
 
     /// How soon a new process begins to check the servers of `backend`.

@@ -109,10 +109,10 @@ impl MemberDrawbacks {
         }
         let is_shared = |part: &ServicePart| source.lacking_parts.contains_key(part);
         let lacking =
-            || self.lacking_parts.iter().filter(|(part, _)| !(source.serves_in_full && is_shared(part)));
-        let expected = || lacking().filter(|(_, is_expected)| **is_expected);
-        let lost = expected().filter(|(part, _)| !is_shared(part) && !source.are_all_proxies_down);
-        match (lost.count(), expected().count(), lacking().count()) {
+            self.lacking_parts.iter().filter(|(part, _)| !(source.serves_in_full && is_shared(part)));
+        let expected = lacking.clone().filter(|(_, is_expected)| **is_expected);
+        let lost = expected.clone().filter(|(part, _)| !is_shared(part) && !source.are_all_proxies_down);
+        match (lost.count(), expected.count(), lacking.count()) {
             (0, 0, 0) => TargetDrawback::None,
             (0, 0, _) => TargetDrawback::LacksNewPart,
             (0, expected, _) => TargetDrawback::LacksSameParts(expected),

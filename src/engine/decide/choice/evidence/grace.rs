@@ -36,6 +36,12 @@ struct UsedSilenceGrace {
     until: Time,
 }
 
+impl UsedSilenceGrace {
+    fn is_recent(&self, now: Time) -> bool {
+        now.since(self.until) < GRACE_MEMORY && !mutant::on(Mutant::SharedGrace)
+    }
+}
+
 impl SilenceGrace {
     pub(super) const UNUSED: Self = Self { current: None, past: [None; 2] };
 
@@ -59,10 +65,8 @@ impl SilenceGrace {
 
     /// How long the present or the next silence may last.
     pub(crate) fn remaining(&self, now: Time) -> Duration {
-        let is_recent = |past: &&UsedSilenceGrace| {
-            now.since(past.until) < GRACE_MEMORY && !mutant::on(Mutant::SharedGrace)
-        };
-        let used = self.past.iter().flatten().filter(is_recent).map(|past| past.until.since(past.from));
+        let recent = self.past.iter().flatten().filter(|past| past.is_recent(now));
+        let used = recent.map(|past| past.until.since(past.from));
         SILENCE_GRACE.saturating_sub(used.sum())
     }
 }

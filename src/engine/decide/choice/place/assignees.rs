@@ -57,6 +57,12 @@ pub(crate) struct AssignableResources {
     pub move_order: Option<String>,
 }
 
+impl AssignableResources {
+    fn elastic_ip_states(&self) -> impl Iterator<Item = (&RouteResource, &ResourceAssignmentFacts)> {
+        self.states.iter().filter(|(resource, _)| matches!(resource, RouteResource::ElasticIp(_)))
+    }
+}
+
 /// The candidate assignees, listed separately for route tables and for Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PossibleAssignees {
@@ -200,9 +206,6 @@ impl PlacementFacts<'_> {
         members: &[PossibleAssignee],
         resources: &AssignableResources,
     ) -> NextAssignees {
-        let states = || {
-            resources.states.iter().filter(|(resource, _)| matches!(resource, RouteResource::ElasticIp(_)))
-        };
         let is_single = routing == RoutingMode::Single;
         let explained_obstacle = &|address: &RouteResource, name: &Name| match resources.states.get(address) {
             Some(state) if state.refused_targets.contains(name) && state.assignee.as_ref() == Some(name) => {
@@ -232,7 +235,7 @@ impl PlacementFacts<'_> {
             .collect();
         let members = if is_ordered { &all_settled } else { members };
         let pool = ResourcePool {
-            resources: states().map(|(address, _)| address.clone()).collect(),
+            resources: resources.elastic_ip_states().map(|(address, _)| address.clone()).collect(),
             local_members: members
                 .iter()
                 .map(|member| member.name.clone())
@@ -246,7 +249,7 @@ impl PlacementFacts<'_> {
                 RoutingMode::Single | RoutingMode::Zonal => PoolFailbackPolicy::Never,
             },
         };
-        let before = states().filter_map(|(address, state)| {
+        let before = resources.elastic_ip_states().filter_map(|(address, state)| {
             Some((address.clone(), effective_assignee(members, state)?.clone()))
         });
         // With single routing, an Elastic IP returns to another member together with the VIP (`owner.rs`).
@@ -260,7 +263,7 @@ impl PlacementFacts<'_> {
         if is_single {
             // Fall back to the owner if the assignee is lost. Do so even if the owner fails its health checks, because
             // the checks may be wrong.
-            for (address, _) in states() {
+            for (address, _) in resources.elastic_ip_states() {
                 let assignee = assigned
                     .assignees
                     .get(address)

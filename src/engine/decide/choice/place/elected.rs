@@ -41,7 +41,7 @@ pub(crate) enum ClaimDecision {
 
 impl PlacementFacts<'_> {
     pub(crate) fn decide_as_new_leader(&self, election: &WonElection) -> ClaimDecision {
-        if self.awaits_owners_report(election) || self.awaits_owners_acknowledgement(election) {
+        if self.expects_owners_report(election) || self.expects_owners_acknowledgement(election) {
             return ClaimDecision::Wait;
         }
         match self.reason_not_to_claim(election) {
@@ -162,13 +162,15 @@ impl PlacementFacts<'_> {
             .filter(|member| member.name() != owner.name() && self.why_unfit(member, owner).is_none());
         let offers: Vec<_> =
             fitter.map(|member| self.offer(member, &HandoverPurpose::ServingOwner)).collect();
-        let left_out = |member: &MemberState<'_>| {
-            self.why_unfit(member, owner)
-                .unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
-        };
         let decision = self.give_up_vip(DepartureKind::Planned, &offers);
         decision.immediate_target()?;
-        Some((why, self.pick(&decision, &HandoverPurpose::ServingOwner, left_out).ok()?))
+        let picked =
+            self.pick(&decision, &HandoverPurpose::ServingOwner, |member| self.why_left_out(member, owner));
+        Some((why, picked.ok()?))
+    }
+
+    fn why_left_out(&self, member: &MemberState<'_>, owner: &MemberState<'_>) -> String {
+        self.why_unfit(member, owner).unwrap_or_else(|| format!("{} has lost the leadership", member.name()))
     }
 
     /// If this leader lacks an expected part, returns what that is, and a member that lacks none, whatever else differs there.
@@ -252,7 +254,7 @@ impl PlacementFacts<'_> {
 
     /// Returns true if this leader should wait for the owner's first report before deciding whether to claim. It waits
     /// only after a restart (`is_first_since_start`), and for at most `OWNER_WAIT`.
-    fn awaits_owners_report(&self, election: &WonElection) -> bool {
+    fn expects_owners_report(&self, election: &WonElection) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let is_unknown = !election.has_applied_log || owner.is_some_and(|owner| !owner.has_reported());
         election.is_first_since_start && self.now.since(election.at) < OWNER_WAIT && is_unknown
@@ -286,7 +288,7 @@ impl PlacementFacts<'_> {
 
     /// Returns true if a handover has failed, and we are still waiting to learn whether the owner is alive. The owner
     /// proves that it is alive by acknowledging our first append.
-    fn awaits_owners_acknowledgement(&self, election: &WonElection) -> bool {
+    fn expects_owners_acknowledgement(&self, election: &WonElection) -> bool {
         let may_answer = |owner: &MemberState<'_>| !owner.has_acknowledged_recently && owner.is_reporting();
         self.owner_of_failed_handover(election).is_some_and(may_answer)
             && self.now.since(election.at) < self.settings.election_max

@@ -113,11 +113,10 @@ impl AssignmentExplainer<'_> {
         on: &Name,
         decision: &MoveDecision<'_>,
     ) -> Option<StayingClients> {
-        let explain = |offer: &TargetOffer<'_>, objection| {
-            self.objection_in_words(resource, offer, objection).without_quote()
-        };
         let motive = decision.motive()?;
-        let why = why_resource_stays(decision, explain)?;
+        let why = why_resource_stays(decision, |offer, objection| {
+            self.objection_in_words(resource, offer, objection).without_quote()
+        })?;
         Some(StayingClients {
             member: on.clone(),
             resources: vec![resource.clone()],

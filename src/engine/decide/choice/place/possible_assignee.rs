@@ -103,11 +103,13 @@ impl MemberStandings {
     }
 }
 
+fn round_up_to_seconds(wait: Duration) -> Duration {
+    Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0))
+}
+
 impl PlacementFacts<'_> {
     pub(super) fn possible_assignee(&self, name: &Name, record: &StandingRecord) -> PossibleAssignee {
-        let whole_seconds =
-            |wait: Duration| Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
-        let wait = self.return_wait_left(name, record).map(whole_seconds);
+        let wait = self.return_wait_left(name, record).map(round_up_to_seconds);
         let assignee = PossibleAssignee::of(name, record);
         let is_paused = self.is_paused() && record.stays_in_pause();
         PossibleAssignee {

@@ -82,14 +82,13 @@ impl PlacementFacts<'_> {
     pub(crate) fn staying_vip_clients(&self, state: &OwnerObservations<'_>) -> Option<StayingClients> {
         let decision = self.decide_as_owner(state);
         let MoveDecision::Stay(stay) = &decision else { return None };
-        let explain = |offer: &TargetOffer<'_>, objection| {
-            self.explain_for_vip(offer, objection, &HandoverPurpose::ServingOwner).without_quote()
-        };
         Some(StayingClients {
             member: self.me().clone(),
             resources: Vec::new(),
             motive: self.vip_motive(&decision)?,
-            why: why_clients_stay(stay, explain)?,
+            why: why_clients_stay(stay, |offer, objection| {
+                self.explain_for_vip(offer, objection, &HandoverPurpose::ServingOwner).without_quote()
+            })?,
             is_reported_elsewhere: decision.is_paused(),
         })
     }

@@ -131,10 +131,11 @@ impl PlacementFacts<'_> {
         let offers: Vec<_> = first.map(|(_, member)| self.offer(member, filter)).collect();
         let source =
             CurrentClientHolder::with_grade(ServiceGrade::Healthy).with_departure(DepartureKind::Forced);
-        let left_out = |member: &MemberState<'_>| match key(member) {
+        let decision = self.choose_owner(&source, &offers);
+        self.pick(&decision, filter, |member| match key(member) {
             Ok(key) => format!("{} comes later, because {}", member.name(), key.behind(lowest)),
             Err(predicate) => format!("{} {predicate}", member.name()),
-        };
-        self.pick(&self.choose_owner(&source, &offers), filter, left_out).ok()
+        })
+        .ok()
     }
 }

@@ -86,9 +86,11 @@ impl StrandedRouteTimers {
 impl PlacementFacts<'_> {
     /// Whether the ledger and the owner's report show that all clients are served.
     pub(crate) fn are_all_served(&self) -> bool {
-        let serves =
-            |owner| self.members.get(owner).is_none_or(|owner| owner.grade() <= ServiceGrade::Unknown);
-        !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
+        if self.ledger.is_out_of_sync() {
+            return false;
+        }
+        let Some(owner) = self.ledger.owner() else { return false };
+        self.members.get(owner).is_none_or(|owner| owner.grade() <= ServiceGrade::Unknown)
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.

@@ -314,7 +314,7 @@ impl Engine {
         if self.is_move_likely() {
             self.permissions.on_move(now);
         }
-        self.permissions.set_awaiting_proof(now, self.tables_owner_cannot_correct());
+        self.permissions.set_needs_proof(now, self.tables_owner_cannot_correct());
         if let Some(dry_run) = self.due_dry_run(now) {
             out.push(self.permissions.send(now, dry_run));
         }

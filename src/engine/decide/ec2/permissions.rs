@@ -126,7 +126,7 @@ impl RoutePermissions {
     }
 
     /// Replaces the tables whose routes the owner cannot correct.
-    pub(crate) fn set_needs_proof_since(&mut self, now: Time, tables: Vec<RouteResource>) {
+    pub(crate) fn set_needs_proof(&mut self, now: Time, tables: Vec<RouteResource>) {
         let known = std::mem::take(&mut self.needs_proof_since);
         self.needs_proof_since.extend(tables.into_iter().map(|table| {
             let since = known.get(&table).copied().unwrap_or(now);

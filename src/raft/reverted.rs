@@ -169,10 +169,16 @@ impl SharedRaftState {
     /// Checks whether our data directory has been rolled back. `known` is the highest count of saved changes that a
     /// peer has received from us.
     pub(super) fn check_for_rollback(&self, known: u64) {
-        let has_permit = || self.gate.current().is_some_and(|permit| clock::now() < permit.deadline());
-        if self.rollback_detector.detect_rollback(self.store.saved_changes(), known, has_permit) {
+        if self
+            .rollback_detector
+            .detect_rollback(self.store.saved_changes(), known, || self.has_unexpired_permit())
+        {
             self.update_elections();
         }
+    }
+
+    fn has_unexpired_permit(&self) -> bool {
+        self.gate.current().is_some_and(|permit| clock::now() < permit.deadline())
     }
 
     /// A member has caught up once it has applied an entry of the present leader.

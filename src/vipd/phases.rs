@@ -34,7 +34,7 @@ use vipd_node::rpc::listen;
 use vipd_node::rpc::status::LocalHostInfo;
 use vipd_node::systemd::{EventLoopCounter, SystemdNotifier};
 use vipd_node::timeline::{self, EventTimeline};
-use vipd_raft::store::RaftStore;
+use vipd_raft::store::{RaftStore, StoreError};
 use vipd_raft::{Consensus, GrpcDialer, StartingConsensus};
 use vipd_runtime::clock;
 use vipd_transport::tls::TransportSecurity;
@@ -145,22 +145,27 @@ async fn open_store(
     // A storage failure aborts the process only after the store has been opened. Before that, `RaftStore::open` returns the
     // error, so that the call can be retried.
     let is_open = Arc::new(AtomicBool::new(false));
-    let open = || {
-        let is_open = Arc::clone(&is_open);
-        let log_queue = log_queue.clone();
-        let on_fatal = Arc::new(move |cause: &str| {
-            if is_open.load(Ordering::Relaxed) {
-                on_fatal(cause, &log_queue);
-            }
-        });
-        RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
-    };
-    let store = wait::for_room(systemd, open).await?;
+    let store = wait::for_room(systemd, || try_open_store(config, &is_open, log_queue)).await?;
     is_open.store(true, Ordering::Relaxed);
     // Install the aborting panic hook only now. sled panics on some damaged files, and `RaftStore::open` must be able to
     // turn that panic into an error.
     die_whole(log_queue.clone());
     Ok(store)
+}
+
+fn try_open_store(
+    config: &Config,
+    is_open: &Arc<AtomicBool>,
+    log_queue: &log::LogQueue,
+) -> Result<RaftStore, StoreError> {
+    let is_open = Arc::clone(is_open);
+    let log_queue = log_queue.clone();
+    let on_fatal = Arc::new(move |cause: &str| {
+        if is_open.load(Ordering::Relaxed) {
+            on_fatal(cause, &log_queue);
+        }
+    });
+    RaftStore::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
 }
 
 /// The reason why the metrics port is not open, if any.
@@ -288,9 +293,11 @@ impl Daemon {
         metrics_problem: MetricsPortProblem,
     ) -> anyhow::Result<EarlyStartupComponents> {
         let vip = &self.config.vip;
-        let open =
-            async || KernelVipInterface::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await;
-        let (addresses, present) = self.wait_for_host(open).await?;
+        let (addresses, present) = self
+            .wait_for_host(async || {
+                KernelVipInterface::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await
+            })
+            .await?;
         leftovers::remove(&self.config, &addresses, &self.timeline).await;
         let (counted, counts) = watch::channel(None);
         let own_checks = health::follow(self.active_config.subscribe(), counted, || {

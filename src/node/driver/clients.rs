@@ -99,13 +99,15 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
 
     /// When `member` began to fail by its own account, or else when it fell silent.
     fn first_sign_of_failure(&self, now: Time, member: &Name) -> Option<Time> {
-        let is_recent = |since: &Time| now.since(*since) < FAILURE_AGE_MAX;
         if *member == self.adapters.config.config.member {
-            return self.failing_since().filter(is_recent);
+            return self.failing_since().filter(|since| is_recent_failure(now, *since));
         }
         let last_heard = match self.wire_reports.get(member) {
             Some((at, report)) => match report.failing_for_ms {
-                Some(ms) => return Some(at.before(Duration::from_millis(ms))).filter(is_recent),
+                Some(ms) => {
+                    return Some(at.before(Duration::from_millis(ms)))
+                        .filter(|since| is_recent_failure(now, *since));
+                }
                 None if now.since(*at) < SILENCE_MIN => return None,
                 None => *at,
             },
@@ -115,4 +117,8 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         let last_heard = last_heard.max(self.adapters.consensus.last_append_at().unwrap_or(last_heard));
         (now.since(last_heard) < SILENCE_MAX).then_some(last_heard)
     }
+}
+
+fn is_recent_failure(now: Time, since: Time) -> bool {
+    now.since(since) < FAILURE_AGE_MAX
 }

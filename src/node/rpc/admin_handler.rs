@@ -428,9 +428,17 @@ impl AdminHandler {
         let pause_policy = if force { PausedMovePolicy::Move } else { PausedMovePolicy::Refuse };
         let wait = request_wait(wait_ms);
         let operator = self.caller.name.clone();
-        let query =
-            |reply| DriverQuery::Request { operator, action, pause_policy, is_forced: force, wait, reply };
-        match self.query_driver(query).await? {
+        let answer = self
+            .query_driver(|reply| DriverQuery::Request {
+                operator,
+                action,
+                pause_policy,
+                is_forced: force,
+                wait,
+                reply,
+            })
+            .await?;
+        match answer {
             Ok(answer) => Ok(answer),
             Err(RequestRefusal::NotLeader) => Err(LocalAdminRequestError::NotLeader),
             Err(refusal) => Err(LocalAdminRequestError::Failed(AdminFailure::from(&refusal))),

@@ -106,13 +106,18 @@ fn serve_members(
     limiter: ConnectionLimiter,
     age: ConnectionAgeLimits,
 ) {
-    let on_lifeline = move |wire, principal| async move {
-        // Once its greeting is verified, a lifeline moves to a new task, so that `accept` can no longer evict it.
-        if let Some(greeted) = lifelines.accept_greeting(wire, &principal).await {
-            tokio::spawn(lifelines.hold(greeted));
-        }
-    };
-    let calls = accept::members(listener, transport, limiter, on_lifeline, age);
+    let calls = accept::members(
+        listener,
+        transport,
+        limiter,
+        move |wire, principal| async move {
+            // Once its greeting is verified, a lifeline moves to a new task, so that `accept` can no longer evict it.
+            if let Some(greeted) = lifelines.accept_greeting(wire, &principal).await {
+                tokio::spawn(lifelines.hold(greeted));
+            }
+        },
+        age,
+    );
     tokio::spawn(async move {
         let server = &mut server(&limits::PEER_HTTP2_LIMITS, age);
         panic_on_end("peer", server.add_service(service).serve_with_incoming(calls).await);
@@ -199,12 +204,11 @@ pub async fn open_metrics_port(
         Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
         Err(error) if error.is_transient() => {
             tracing::warn!("{error}; vipd runs without the metrics port, and keeps trying");
-            let report =
-                move |error: Option<BindError>| drop(problem.send_replace(error.map(|e| e.to_string())));
-            report(Some(error));
+            problem.send_replace(Some(error.to_string()));
             tokio::spawn(async move {
-                let listener = bind::retry_until_bound(key, address, |error| report(Some(error))).await;
-                report(None);
+                let report = |error: BindError| drop(problem.send_replace(Some(error.to_string())));
+                let listener = bind::retry_until_bound(key, address, report).await;
+                problem.send_replace(None);
                 tracing::info!(%address, "the metrics port is served now");
                 http::serve(listener, routes).await;
             });

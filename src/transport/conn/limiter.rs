@@ -61,6 +61,10 @@ pub struct ConnectionSlot {
     is_members: bool,
 }
 
+fn leaves_half(taken: usize, all: usize) -> bool {
+    taken <= all - all / 2
+}
+
 impl ConnectionSlot {
     /// Returns true if a viewer may keep this slot without using the capacity that is reserved for operators.
     pub fn leaves_room(&self) -> bool {
@@ -68,7 +72,6 @@ impl ConnectionSlot {
             self.limiter.0.limits;
         let counts = self.limiter.0.counts.lock();
         let taken = counts.taken.get(&self.address).copied().unwrap_or_default();
-        let leaves_half = |taken: usize, all: usize| taken <= all - all / 2;
         !half_for_operators
             || (leaves_half(taken, per_other_address) && leaves_half(counts.others, others_total))
     }

@@ -193,13 +193,15 @@ async fn is_confirmed(
 }
 
 fn set_group(path: &Path, gid: Gid, group: &str) -> Result<(), UnixSocketError> {
-    let not_given =
-        |source| UnixSocketError::NotGiven { path: path.to_owned(), group: group.to_owned(), source };
-    let now = std::fs::metadata(path).map_err(not_given)?.gid();
+    let now = std::fs::metadata(path).map_err(|source| not_given(path, group, source))?.gid();
     if now == gid.as_raw() {
         return Ok(());
     }
-    std::os::unix::fs::chown(path, None, Some(gid.as_raw())).map_err(not_given)
+    std::os::unix::fs::chown(path, None, Some(gid.as_raw())).map_err(|source| not_given(path, group, source))
+}
+
+fn not_given(path: &Path, group: &str, source: io::Error) -> UnixSocketError {
+    UnixSocketError::NotGiven { path: path.to_owned(), group: group.to_owned(), source }
 }
 
 /// Returns true if the user database lists `uid` as a member of `group`. The lookup is needed because `SO_PEERCRED`

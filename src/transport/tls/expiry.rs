@@ -54,8 +54,11 @@ impl CertificateLifetime {
     pub fn warning(self, now: WallMs) -> Option<i64> {
         let whole = self.seconds();
         let left = self.seconds_left(now);
-        let is_due = |(days, part): &(i64, i64)| left < (days * 86_400).min(whole / part);
-        WARNINGS.into_iter().rev().find(is_due).map(|(days, _)| days)
+        WARNINGS
+            .into_iter()
+            .rev()
+            .find(|(days, part)| left < (days * 86_400).min(whole / part))
+            .map(|(days, _)| days)
     }
 
     /// Returns the log message that advises renewing the certificate of member `name`.

@@ -35,10 +35,7 @@ impl ClientImpact {
             return ImpactRecurrence::No;
         }
         let failing = &assignee.requests.rejecting_backends;
-        let there = &other.requests;
-        let fails_there =
-            |name: &String| there.broken_backends.contains(name) || there.rejecting_backends.contains(name);
-        if !failing.is_empty() && failing.iter().all(fails_there) {
+        if !failing.is_empty() && failing.iter().all(|backend| is_failing_on(other, backend)) {
             ImpactRecurrence::Yes
         } else if other.peer.proxies_down.is_none() || other.peer.proxies_down >= assignee.peer.proxies_down {
             ImpactRecurrence::Perhaps
@@ -46,6 +43,11 @@ impl ClientImpact {
             ImpactRecurrence::No
         }
     }
+}
+
+fn is_failing_on(member: &ObservedMember<'_>, backend: &str) -> bool {
+    let requests = &member.requests;
+    requests.broken_backends.iter().chain(&requests.rejecting_backends).any(|name| name == backend)
 }
 
 /// Returns the worst harm that `problems` do to the clients of `vip` on `member`.

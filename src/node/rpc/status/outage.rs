@@ -66,19 +66,24 @@ impl StatusInputs<'_> {
         let ends: Vec<_> =
             worst.filter_map(|route| Some((route, self.target_problem(kind, route)?))).collect();
         let (first, end) = ends.first()?;
-        let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
-        let tables = || alike().filter(|r| r.vip.address == first.vip.address).map(|r| &r.route.route_table);
-        let subject = if routes.len() > 1 && alike().count() == routes.len() {
+        let alike: Vec<_> =
+            ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route).collect();
+        let tables: Vec<&String> = alike
+            .iter()
+            .filter(|r| r.vip.address == first.vip.address)
+            .map(|r| &r.route.route_table)
+            .collect();
+        let subject = if routes.len() > 1 && alike.len() == routes.len() {
             "every route".to_owned()
         } else {
-            let named = in_words(first.vip, &NameList::of(tables()));
-            match alike().find(|r| r.vip.allocation.is_some() && r.vip.address != first.vip.address) {
+            let named = in_words(first.vip, &NameList::of(&tables));
+            match alike.iter().find(|r| r.vip.allocation.is_some() && r.vip.address != first.vip.address) {
                 Some(other) => format!("{named}, like {},", in_words(other.vip, &NameList::default())),
                 None => named,
             }
         };
         let summary = format!("{result}: {subject} {}", end.summary);
-        let outage = Problem { summary, ..end.clone() }.of_resources(tables());
+        let outage = Problem { summary, ..end.clone() }.of_resources(tables);
         Some(self.with_obstacle(outage, members, &self.alternative_members(members, problems, first), first))
     }
 

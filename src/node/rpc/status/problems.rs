@@ -138,9 +138,6 @@ impl StatusInputs<'_> {
     }
 
     fn no_quorum(&self, members: &[ObservedMember<'_>]) -> Problem {
-        let names = |are_reporting: bool| {
-            members.iter().map(|m| &m.name).filter(move |name| self.is_reporting(name) == are_reporting)
-        };
         let result = match self.config.policy.on_quorum_loss {
             QuorumLossPolicy::Hold => NO_QUORUM,
             QuorumLossPolicy::Release => {
@@ -157,8 +154,10 @@ impl StatusInputs<'_> {
         if let Some(problem) = self.majority_data_loss(result) {
             return problem;
         }
+        let (reporting, not_reporting): (Vec<&String>, Vec<&String>) =
+            members.iter().map(|m| &m.name).partition(|name| self.is_reporting(name));
         if self.engine.is_majority(|name| self.is_reporting(name.as_str())) {
-            let running = format!("{result}; a majority is running ({})", NameList::of(names(true)));
+            let running = format!("{result}; a majority is running ({})", NameList::of(&reporting));
             let problem = match members.iter().find_map(|m| self.latency_problem(m)) {
                 Some(delay) => {
                     Problem::new(ProblemKind::NoQuorum, format!("{running}, but {}", delay.summary))
@@ -169,11 +168,11 @@ impl StatusInputs<'_> {
             };
             return problem.with_remark("keep this cluster, because its members are running");
         }
-        let silent = NameList::of(names(false));
+        let silent = NameList::of(&not_reporting);
         let summary = format!("{result}; {silent} {} not answer", silent.pick("does", "do"));
         let port = self.config.peer_listen.port();
         Problem::new(ProblemKind::NoQuorum, summary)
-            .of_members(names(false))
+            .of_members(not_reporting)
             .with_remedy(format!("start vipd on {silent}"))
             .with_remark(format!("if vipd runs there, check TCP {port} between the members"))
             .with_remark("RUNBOOK.md, \"No quorum\", says when to run vipctl rescue, and what to do if those hosts are lost")

@@ -95,9 +95,9 @@ impl StatusInputs<'_> {
         if member.is_none() && is_read && !may_be_swapped && knows_all {
             return JudgedRouteTarget::Foreign;
         }
-        let last_confirmed = || named(self.last_confirmed(members, &key, is_read));
-        let Some((entry, state)) =
-            member.or_else(last_confirmed).and_then(|m| Some((m, states.named(&m.name)?)))
+        let Some((entry, state)) = member
+            .or_else(|| named(self.last_confirmed(members, &key, is_read)))
+            .and_then(|m| Some((m, states.named(&m.name)?)))
         else {
             return JudgedRouteTarget::Unknown;
         };

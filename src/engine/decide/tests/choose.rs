@@ -44,11 +44,11 @@ fn decision(source: CurrentClientHolder, of_b: &[Change], of_c: &[Change]) -> St
     };
     match choose(&source, &[offer(&names[0], of_b), offer(&names[1], of_c)], |_| ()) {
         MoveDecision::Move { to, motive, .. } => format!("{} for {motive:?}", to.name),
-        MoveDecision::Wait { to, remaining: left, .. } => format!("{} in {left:?}", to.name),
+        MoveDecision::Wait { to, remaining, .. } => format!("{} in {remaining:?}", to.name),
         MoveDecision::Stay(StayReason::NoTarget { objections, .. }) => {
             format!("{:?}", objections.iter().map(|(_, objection)| objection).collect::<Vec<_>>())
         }
-        MoveDecision::Stay(StayReason::Kept { keep_reason: keep, .. }) => format!("Kept({keep:?})"),
+        MoveDecision::Stay(StayReason::Kept { keep_reason, .. }) => format!("Kept({keep_reason:?})"),
         MoveDecision::Stay(stay) => format!("{stay:?}"),
     }
 }
@@ -63,14 +63,14 @@ fn clients_leave_a_failing_member() {
         (Healthy, FIT, "NoMotive"),
         (Unknown, FIT, "NoMotive"),
         (Partial, AT_MAXCONN, "b for Failure"),
-        (Partial, UNKNOWN, "[Service, Obstacle]"),
+        (Partial, UNKNOWN, "[Grade, Obstacle]"),
         (Partial, LAST_RESORT, "[Obstacle, Obstacle]"),
         (Partial, LACKS_PORT, "b for Failure"),
         (Partial, LOSES_PART, "[Drawback, Obstacle]"),
         (Absent, LOSES_PART, "b for Failure"),
-        (Absent, UNKNOWN, "[Service, Obstacle]"),
+        (Absent, UNKNOWN, "[Grade, Obstacle]"),
         (Down, |offer| offer.grade = Absent, "b for Failure"),
-        (Down, |offer| offer.grade = Down, "[Service, Obstacle]"),
+        (Down, |offer| offer.grade = Down, "[Grade, Obstacle]"),
         (Down, LAST_RESORT, "b for Failure"),
     ] {
         assert_eq!(decision(serving(service), &[other], &[BARRED]), expected, "{service:?}");
@@ -83,7 +83,7 @@ fn a_planned_departure_accepts_no_loss() {
         [DepartureKind::Planned, DepartureKind::Forced].map(|how| serving(Healthy).with_departure(how));
     let partial: Change = |offer| offer.grade = Partial;
     assert_eq!(decision(planned, &[UNKNOWN], &[BARRED]), "b for Departure");
-    assert_eq!(decision(planned, &[partial], &[AT_MAXCONN]), "[Service, Drawback]");
+    assert_eq!(decision(planned, &[partial], &[AT_MAXCONN]), "[Grade, Drawback]");
     assert_eq!(decision(forced, &[partial], &[AT_MAXCONN]), "c for Departure");
     assert_eq!(decision(forced, &[BARRED], &[BARRED]), "[Obstacle, Obstacle]");
 }
@@ -97,13 +97,13 @@ fn a_refusal_names_what_stops_the_departure() {
 #[test]
 fn an_imminent_notice_lowers_the_demands() {
     for (other, when_due, when_imminent) in [
-        (FIT, "b for Notice", "b for Notice"),
-        (NOTICE, "[Notice, Obstacle]", "b for Notice"),
-        (AT_MAXCONN, "[Drawback, Obstacle]", "b for Notice"),
-        (JUST_FAILED, "b in 7s", "b for Notice"),
-        (LACKS_PORT, "[Drawback, Obstacle]", "b for Notice"),
+        (FIT, "b for HostNotice", "b for HostNotice"),
+        (NOTICE, "[HostNotice, Obstacle]", "b for HostNotice"),
+        (AT_MAXCONN, "[Drawback, Obstacle]", "b for HostNotice"),
+        (JUST_FAILED, "b in 7s", "b for HostNotice"),
+        (LACKS_PORT, "[Drawback, Obstacle]", "b for HostNotice"),
         (LOSES_PART, "[Drawback, Obstacle]", "[Drawback, Obstacle]"),
-        (DENIED, "[Denial, Obstacle]", "[Denial, Obstacle]"),
+        (DENIED, "[MissingPermission, Obstacle]", "[MissingPermission, Obstacle]"),
         (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
     ] {
         let decide =
@@ -138,7 +138,7 @@ fn a_notice_moves_even_kept_clients() {
     );
     assert_eq!(
         decision(paused(CurrentClientHolder { notice: Due, ..serving(Healthy) }), &[], &[]),
-        "b for Notice"
+        "b for HostNotice"
     );
 }
 
@@ -146,9 +146,9 @@ fn a_notice_moves_even_kept_clients() {
 fn clients_return_only_to_a_flawless_home() {
     for (flaw, expected) in [
         (FIT, "c for Return"),
-        (UNKNOWN, "[Service]"),
+        (UNKNOWN, "[Grade]"),
         (AT_MAXCONN, "[Drawback]"),
-        (NOTICE, "[Notice]"),
+        (NOTICE, "[HostNotice]"),
         (LAST_RESORT, "[Obstacle]"),
     ] {
         assert_eq!(decision(serving(Healthy), &[], &[HOME, flaw]), expected);
@@ -172,13 +172,15 @@ fn only_served_clients_wait() {
 #[test]
 fn a_scheduled_event_is_not_left_for_another() {
     let source = CurrentClientHolder { notice: Beginning, ..serving(Healthy) };
-    assert_eq!(decision(source, &[NOTICE], &[BARRED]), "[Notice, Obstacle]");
+    assert_eq!(decision(source, &[NOTICE], &[BARRED]), "[HostNotice, Obstacle]");
 }
 
 #[test]
 fn a_lost_part_outweighs_a_difference() {
     let former: Change = |offer| offer.regain_wait = Some(secs(0));
-    for (flaw, expected) in [(LACKS_PORT, "c for Loss"), (LOSES_PART, "[Drawback]"), (NOTICE, "[Notice]")] {
+    for (flaw, expected) in
+        [(LACKS_PORT, "c for ServiceLoss"), (LOSES_PART, "[Drawback]"), (NOTICE, "[HostNotice]")]
+    {
         assert_eq!(decision(serving(Healthy), &[], &[former, flaw]), expected);
     }
 }

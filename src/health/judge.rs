@@ -43,7 +43,7 @@ pub(super) enum HealthProbeResult {
     /// otherwise.
     Refused(String),
     /// A process is listening, but did not respond on a new connection: it is either frozen or at its connection limit.
-    /// The assessment is unknown. The process still counts as seen alive, so a later `Absent` proves that it has died.
+    /// The process still counts as seen alive, so a later `Absent` proves that it has died.
     Silent(String),
     /// The probe is inconclusive: the socket cannot be read, or does not belong to HAProxy.
     Mute(String),
@@ -59,7 +59,8 @@ pub(super) enum HealthProbeResult {
 ///
 /// `Refused` counts as `Absent` if the process was ever seen alive, and as `Failed` otherwise. `Mute` and `Silent`
 /// leave the state unchanged, but the assessment is `Health::Unknown` until the next probe. If the process was never seen
-/// alive, `Absent` also leaves the state unchanged, and the assessment is `Health::Absent` until the next probe.
+/// alive, `Absent` also leaves the state unchanged, and the assessment is `Health::Absent` until the next probe. The
+/// assessment is also `Health::Absent` after `fall` times `Silent` in a row, unless a probe has ever passed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct HealthJudge {
     rise: u32,
@@ -70,6 +71,10 @@ pub(super) struct HealthJudge {
     streak: u32,
     /// True once a probe has passed or has found a listening process.
     seen_alive: bool,
+    /// True once a probe has passed.
+    has_answered: bool,
+    /// How many of the latest probes were `Silent`.
+    silences: u32,
     /// True if the condition is `Down` because the process is known to have died, rather than because of bad responses
     /// or timeouts.
     is_dead: bool,
@@ -95,6 +100,8 @@ impl HealthJudge {
             condition: RiseFallState::Unjudged,
             streak: 0,
             seen_alive: false,
+            has_answered: false,
+            silences: 0,
             is_dead: false,
             was_rejected: false,
             inconclusive: None,
@@ -103,6 +110,8 @@ impl HealthJudge {
 
     pub(super) fn note(&mut self, probe: HealthProbeResult) {
         self.inconclusive = None;
+        let is_silent = matches!(probe, HealthProbeResult::Silent(_));
+        self.silences = if is_silent { self.silences.saturating_add(1) } else { 0 };
         if !matches!(probe, HealthProbeResult::Passed | HealthProbeResult::Busy(_)) {
             self.was_rejected = matches!(probe, HealthProbeResult::Rejected(_));
         }
@@ -122,7 +131,9 @@ impl HealthJudge {
             HealthProbeResult::Silent(why) => {
                 self.seen_alive = true;
                 self.streak = 0;
-                self.inconclusive = Some(Health::Unknown(why));
+                let health =
+                    if self.may_have_frozen_early() { Health::Absent(why) } else { Health::Unknown(why) };
+                self.inconclusive = Some(health);
             }
             // The process was never seen alive, so its absence is not a failure. Also reset the count of earlier
             // failures, because the process that caused them is gone.
@@ -171,6 +182,12 @@ impl HealthJudge {
         self.is_dead && self.inconclusive.is_none() && matches!(self.condition, RiseFallState::Down(_))
     }
 
+    /// Returns true if HAProxy may have frozen before its first answer. No probe would ever fail then, because only a connection
+    /// that HAProxy has accepted can stall. That doubt has to weigh more than `Health::Unknown`, on which clients stay.
+    pub(super) fn may_have_frozen_early(&self) -> bool {
+        !self.has_answered && self.silences >= self.fall
+    }
+
     /// Returns true if the latest probes have failed, but their number has not reached `fall` yet.
     pub(super) fn is_falling(&self) -> bool {
         self.streak > 0 && !matches!(self.condition, RiseFallState::Down(_))
@@ -178,6 +195,7 @@ impl HealthJudge {
 
     fn passed(&mut self) {
         self.seen_alive = true;
+        self.has_answered = true;
         match self.condition {
             RiseFallState::Unjudged | RiseFallState::Up => self.up(),
             RiseFallState::Down(_) => {
@@ -242,13 +260,17 @@ impl HealthAssessment {
 }
 
 /// Combines the assessments of all checks. The result is unhealthy if any check is unhealthy. Otherwise it is healthy if
-/// any check is healthy. Failing that, it is absent or unknown.
+/// any check is healthy, unless only weak evidence of health stands against strong evidence of absence. Failing that, it is
+/// absent or unknown.
 pub(super) fn combine(assessments: &[HealthAssessment]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
     let healthy = assessments.iter().any(|assessment| assessment.health == Health::Healthy);
     let is_proven =
         assessments.iter().any(|assessment| assessment.health == Health::Healthy && !assessment.is_weak);
+    let has_strong_absence = assessments
+        .iter()
+        .any(|assessment| matches!(assessment.health, Health::Absent(_)) && !assessment.is_weak);
     for assessment in assessments {
         match &assessment.health {
             Health::Unhealthy(why) if assessment.is_weak && is_proven => unknown.push(why.as_str()),
@@ -260,7 +282,7 @@ pub(super) fn combine(assessments: &[HealthAssessment]) -> Health {
     unknown.dedup();
     if !sick.is_empty() {
         Health::Unhealthy(sick.join("; "))
-    } else if healthy {
+    } else if is_proven || (healthy && !has_strong_absence) {
         Health::Healthy
     } else if assessments.iter().any(|assessment| matches!(assessment.health, Health::Absent(_))) {
         Health::Absent(unknown.join("; "))

@@ -221,7 +221,9 @@ impl BuiltInCheck {
     fn assessment(&self, judge: &HealthJudge, failing: Duration) -> HealthAssessment {
         let health = judge.assessment();
         let is_weak = match self {
-            BuiltInCheck::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
+            BuiltInCheck::Socket(_) => {
+                !judge.is_dead() && !judge.may_have_frozen_early() && failing < BUSY_MAX
+            }
             BuiltInCheck::Http(_) => false,
             // A pass is weak evidence, because the kernel accepts connections even for a frozen process.
             BuiltInCheck::Tcp(_) => !health.is_unhealthy(),

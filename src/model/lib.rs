@@ -396,9 +396,9 @@ pub enum Health {
     Unhealthy(String),
     /// The health is unknown, for the given reason. This state never causes an owner to hand over.
     Unknown(String),
-    /// Nobody has listened on HAProxy's socket since vipd started. Either HAProxy has not started, or the path is
-    /// wrong. This state is shown to users as unknown. An owner in this state hands over if another member is known to
-    /// be healthy.
+    /// HAProxy has not answered on its socket since vipd started. It has not started, it is frozen, the socket is full, or
+    /// the path is wrong. This state is shown to users as unknown. An owner in this state hands over if another member is
+    /// known to be healthy.
     Absent(String),
     /// No check is configured, so the member always counts as healthy.
     #[default]

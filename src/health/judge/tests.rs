@@ -185,3 +185,28 @@ fn a_passing_check_overrides_an_absent_socket() {
     judge.note(HealthProbeResult::Mute("permission denied".into()));
     assert_eq!(judge.assessment(), Health::Unknown("permission denied".into()));
 }
+
+#[test]
+fn a_silent_socket_is_absent_until_haproxy_has_answered() {
+    let mut judge = HealthJudge::new(1, 2);
+    judge.note(probe('s'));
+    assert_eq!(judge.assessment(), Health::Unknown("silent".into()), "one late answer proves nothing");
+    judge.note(probe('s'));
+    assert_eq!(judge.assessment(), Health::Absent("silent".into()));
+    "pss".chars().for_each(|letter| judge.note(probe(letter)));
+    assert_eq!(judge.assessment(), Health::Unknown("silent".into()));
+}
+
+/// The kernel completes the handshake of a TCP check for a frozen HAProxy too.
+#[test]
+fn a_tcp_check_overrides_only_a_missing_socket() {
+    use crate::{BuiltInCheck, RuntimeSocketCheck};
+    let socket = BuiltInCheck::Socket(RuntimeSocketCheck::new("admin.sock".into(), Duration::ZERO));
+    for (letter, is_tcp, is_healthy) in [('a', true, true), ('s', true, false), ('s', false, true)] {
+        let mut judge = HealthJudge::new(1, 1);
+        judge.note(probe(letter));
+        let other = HealthAssessment { health: Health::Healthy, is_weak: is_tcp };
+        let health = combine(&[socket.assessment(&judge, Duration::ZERO), other]);
+        assert_eq!(health == Health::Healthy, is_healthy, "{letter}: {health:?}");
+    }
+}

@@ -404,7 +404,7 @@ pub(super) fn not_healthy(m: &ObservedMember<'_>, who: &NameList) -> Problem {
     } else if m.haproxy.has_failing_check && matches!(m.health, Health::Absent(_)) {
         problem
             .with_remedy("systemctl start haproxy there")
-            .with_remark("if HAProxy runs already, check health.haproxy_socket")
+            .with_remark("if HAProxy runs already, check that it answers on health.haproxy_socket")
     } else if m.haproxy.has_failing_check {
         problem
             .with_remedy("systemctl status haproxy there")

@@ -23,7 +23,7 @@ pub enum ClientServingStatus {
     /// The member is not eligible to own the VIP. Clients may still be served, because ineligibility does not always
     /// mean that EC2 drops the member's packets.
     Ineligible,
-    /// Either HAProxy does not run, or the path of its socket is wrong.
+    /// Either HAProxy does not work, or vipd cannot use its socket.
     NoSocket,
     /// The health checks are inconclusive.
     Unknown,

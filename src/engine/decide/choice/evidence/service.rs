@@ -14,7 +14,7 @@ pub enum ServiceGrade {
     /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or a required backend
     /// is down on this member alone.
     Partial,
-    /// HAProxy has probably never started.
+    /// HAProxy has never answered this vipd, so it probably does not run, or is frozen.
     Absent,
     /// HAProxy is unhealthy, the kernel refuses every VIP, or the member is not eligible.
     Down,

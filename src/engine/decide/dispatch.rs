@@ -196,13 +196,13 @@ impl Engine {
             self.routes.read_by(now.time);
         }
         if peer.announces_restart(self.peers.get(&name)) {
-            self.peer_restarts.begin_wait(&name, now.time, self.raft.term, out);
+            self.peer_restarts.forget(&name);
         }
         if let Some(before) = self.peers.get(&name) {
             peer.declared.fill_in(&before.declared);
             // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
             // previous report, in case that vipd exits again.
-            if (peer.is_quarantined || self.peer_restarts.is_waiting_for(&name))
+            if (peer.is_quarantined || peer.is_restarting || self.peer_restarts.is_waiting_for(&name))
                 && peer.service_ports.is_empty()
             {
                 peer.service_ports.clone_from(&before.service_ports);

@@ -161,6 +161,7 @@ impl Engine {
 
     fn follow_peer_restarts(&mut self, out: &mut Vec<Effect>) {
         self.peer_restarts.end_waits(self.ended_restart_waits(), out);
+        self.peer_restarts.begin_waits(self.new_restart_waits(), out);
         let is_released = self.peer_restarts.hold_elections(self.should_hold_elections(), out);
         let leader = self.raft.leader_name().and_then(|leader| self.peers.get(leader));
         if is_released && leader.is_some_and(|leader| leader.has_exited) {

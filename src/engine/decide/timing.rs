@@ -177,7 +177,7 @@ const _: () = {
 /// How long the members wait for a vipd that restarts. No health check runs on its host meanwhile.
 pub const RESTART_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a restarting member waits for the others to confirm that, and for a move to end.
+/// How long a restarting member waits for the others to reach its ports and confirm that they wait, and for a move to end.
 pub(super) const RESTART_CONFIRMATION: Duration = REPORT_DEADLINE.saturating_mul(2);
 
 // Zonal routing

@@ -61,16 +61,23 @@ pub(crate) struct PeerRestarts {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PeerRestartWait {
+pub(crate) struct PeerRestartWait {
     since: Time,
-    /// The term in which the restart was announced.
+    /// The term in which the wait began.
     term: Term,
 }
 
 impl PeerRestarts {
-    pub(crate) fn begin_wait(&mut self, name: &Name, now: Time, term: Term, out: &mut Vec<Effect>) {
-        self.waits.insert(name.clone(), PeerRestartWait { since: now, term });
-        out.push(Effect::Notify(LogNotice::RestartAwaited(name.clone())));
+    pub(crate) fn begin_waits(&mut self, begun: Vec<(Name, PeerRestartWait)>, out: &mut Vec<Effect>) {
+        for (name, wait) in begun {
+            self.waits.insert(name.clone(), wait);
+            out.push(Effect::Notify(LogNotice::RestartAwaited(name)));
+        }
+    }
+
+    /// Drops the wait for an earlier restart of `name`, so that the next restart gets its own time and term.
+    pub(crate) fn forget(&mut self, name: &Name) {
+        self.waits.remove(name);
     }
 
     pub(crate) fn end_waits(&mut self, ended: Vec<(Name, RestartWaitOutcome)>, out: &mut Vec<Effect>) {
@@ -106,7 +113,11 @@ impl PeerReport {
     /// Returns true if this report begins a restart. `before` is the member's previous report.
     pub(crate) fn announces_restart(&self, before: Option<&Self>) -> bool {
         let is_known = before.is_some_and(|before| before.is_restarting && !before.has_exited);
-        self.is_restarting && self.is_reachable && !self.has_exited && !is_known
+        self.is_about_to_restart() && !is_known
+    }
+
+    fn is_about_to_restart(&self) -> bool {
+        self.is_restarting && self.is_reachable && !self.has_exited
     }
 }
 
@@ -116,7 +127,10 @@ impl Engine {
     pub(crate) fn next_restart_phase(&self, since: Time) -> Result<RestartPhase, RestartHandoverReason> {
         let members = self.members();
         self.check_restart(&members)?;
-        let missing = if !self.can_clients_do_without_vipd(&members) {
+        // These are worth a short wait: some vipd may have just started, or a move may be about to end.
+        let missing = if !members.answers_probes(&self.settings.me) {
+            RestartHandoverReason::PortsUnreachable
+        } else if !self.can_clients_do_without_vipd(&members) {
             RestartHandoverReason::OwnerNeeded
         } else if !self.is_restart_confirmed(&members) {
             RestartHandoverReason::Unconfirmed
@@ -144,8 +158,6 @@ impl Engine {
             || self.settings.reloadable.on_quorum_loss != QuorumLossPolicy::Hold
         {
             Err(RestartHandoverReason::AddressExpires)
-        } else if !members.answers_probes(me) {
-            Err(RestartHandoverReason::PortsUnreachable)
         } else {
             Ok(())
         }
@@ -183,6 +195,22 @@ impl Engine {
         let mut contacts = running.filter_map(|peer| peer.contacts.get(name));
         *name != self.settings.me
             && (self.peer_restarts.is_waiting_for(name) || contacts.any(|contact| contact.is_restart_awaited))
+    }
+
+    /// Returns the waits that begin now. That can be later than the announcement, because a member that has just started
+    /// itself does not know yet whether the ports answer.
+    pub(crate) fn new_restart_waits(&self) -> Vec<(Name, PeerRestartWait)> {
+        let mut begun = Vec::new();
+        for (name, report) in &self.peers {
+            if !report.is_about_to_restart() || self.peer_restarts.is_waiting_for(name) {
+                continue;
+            }
+            let wait = PeerRestartWait { since: report.received_at, term: self.raft.term };
+            if self.restart_wait_outcome(wait, name, &self.members()).is_none() {
+                begun.push((name.clone(), wait));
+            }
+        }
+        begun
     }
 
     /// Returns the waits that end now.

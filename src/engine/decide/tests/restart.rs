@@ -99,7 +99,6 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
     unhealthy.unhealthy();
     for (mut w, why) in [
         (unhealthy, RestartHandoverReason::UnhealthyOrDrained),
-        (World::steady(), RestartHandoverReason::PortsUnreachable),
         (probed_owner(|s| s.address_lifetime = Some(secs(3600))), RestartHandoverReason::AddressExpires),
         (
             probed_owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release),
@@ -109,6 +108,44 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
         w.event(Event::StopSignaled(StopScope::Restart));
         assert!(w.hands_over_because(why), "{why}");
     }
+}
+
+#[test]
+fn an_owner_waits_a_second_for_the_first_probes() {
+    for is_probed in [true, false] {
+        let mut w = World::steady();
+        w.event(Event::StopSignaled(StopScope::Restart));
+        w.run(RESTART_CONFIRMATION - ms(100));
+        if is_probed {
+            w.is_probed_by("b", true);
+            w.is_probed_by("c", true);
+        } else {
+            w.run(ms(100));
+        }
+        assert_eq!(w.has_restarted(), is_probed);
+        assert_eq!(w.hands_over_because(RestartHandoverReason::PortsUnreachable), !is_probed);
+    }
+}
+
+#[test]
+fn the_wait_begins_with_the_first_probe() {
+    let mut w = World::new();
+    w.follow(1, Some(B));
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |peer| peer.is_restarting = true);
+    assert!(!w.holds_elections());
+    w.probes_b(open_ports());
+    assert!(w.holds_elections() && w.engine.contact_with(&name("b")).is_restart_awaited);
+}
+
+#[test]
+fn a_second_restart_gets_its_own_ten_seconds() {
+    let mut w = waiting_for_b();
+    w.run(RESTART_WAIT / 2);
+    w.peer("b", |peer| peer.is_restarting = true);
+    w.peer("b", |peer| (peer.is_restarting, peer.is_reachable, peer.has_exited) = (true, false, true));
+    w.run(RESTART_WAIT - ms(10));
+    assert!(w.holds_elections());
 }
 
 #[test]

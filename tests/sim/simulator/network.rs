@@ -111,9 +111,10 @@ struct Net {
     /// The latest pause of each host, in true time.
     pauses: BTreeMap<usize, Range<Duration>>,
     quality: NetworkQuality,
-    /// When each link last lost a message, or delayed one by more than `harmless_delay`.
+    /// When each link last lost a message, or delayed one by more than `harmless_delay` or `harmless_stall`.
     last_disturbed: BTreeMap<(usize, usize), Duration>,
     harmless_delay: Duration,
+    harmless_stall: Duration,
     rng: SmallRng,
     message_counts: MessageCounts,
     lines: Lines,
@@ -166,6 +167,7 @@ impl Wires {
             quality: NetworkQuality::default(),
             last_disturbed: BTreeMap::new(),
             harmless_delay: Duration::ZERO,
+            harmless_stall: Duration::ZERO,
             rng: SmallRng::seed_from_u64(seed),
             message_counts: MessageCounts::default(),
             lines: Lines::default(),
@@ -244,16 +246,21 @@ impl Wires {
         drop(parts);
     }
 
-    /// The owner distrusts a link once its newest acknowledged append is 5/8 of `election_max` old. The next append leaves when
-    /// that one is acknowledged, so four messages have to fit into this time.
-    pub fn derive_harmless_delay(&self, election_max: Duration) {
-        self.lock().harmless_delay = election_max * 5 / 8 / 4;
+    /// The owner distrusts a link once its newest acknowledged append is 5/8 of `election_max` old. On a slow link, the next
+    /// append leaves when that one is acknowledged, so four messages have to fit into this time. On a quick link it leaves a
+    /// heartbeat later.
+    pub fn derive_harmless_delays(&self, election_max: Duration, heartbeat: Duration) {
+        let late = election_max * 5 / 8;
+        let mut net = self.lock();
+        net.harmless_delay = late / 4;
+        net.harmless_stall = late - heartbeat;
     }
 
-    /// Records that a message between two members was delayed by `delay`, on the wire or in a stalled vipd.
-    pub fn note_delay(&self, a: usize, b: usize, delay: Duration) {
+    /// Records that the vipd of `a` or `b` has kept the messages between them waiting for `stall`.
+    pub fn note_stall(&self, a: usize, b: usize, stall: Duration) {
         let mut net = self.lock();
-        if delay > net.harmless_delay {
+        let round_trip = 2 * Duration::from_micros(net.quality.latency_us.1);
+        if stall + round_trip > net.harmless_stall {
             net.last_disturbed.insert(link(a, b), true_now());
         }
     }
@@ -324,7 +331,10 @@ impl Wires {
 
     pub(crate) fn leg(&self, from: usize, to: usize) -> Leg {
         let leg = self.draw_leg(from, to);
-        self.note_delay(from, to, if let Leg::After(delay) = leg { delay } else { Duration::MAX });
+        let mut net = self.lock();
+        if !matches!(leg, Leg::After(delay) if delay <= net.harmless_delay) {
+            net.last_disturbed.insert(link(from, to), true_now());
+        }
         leg
     }
 

@@ -279,7 +279,7 @@ impl World {
         }
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
-        wires.derive_harmless_delay(election_max(profile));
+        wires.derive_harmless_delays(election_max(profile), heartbeat(profile));
         let ppm = RATES_APART_PPM / 2;
         let extreme = plan.clocks != Clocks::Off;
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
@@ -674,9 +674,9 @@ impl World {
         let (wires, stall) = (&self.env.wires, true_now() - self.seats[seat].frozen_at);
         match self.owner() {
             _ if !process.host.is_frozen() => {}
-            Some(owner) if owner != seat => wires.note_delay(owner, seat, stall),
-            Some(_) if stall < self.timing().0 => {
-                (0..self.seats.len()).for_each(|follower| wires.note_delay(seat, follower, stall));
+            Some(owner) if owner != seat => wires.note_stall(owner, seat, stall),
+            Some(_) if self.permit_holder() == Some(seat) => {
+                (0..self.seats.len()).for_each(|follower| wires.note_stall(seat, follower, stall));
             }
             _ => {}
         }
@@ -877,5 +877,13 @@ pub fn election_max(profile: Profile) -> Duration {
         Profile::Steady => 300,
         Profile::Balanced => 200,
         Profile::Fast => 120,
+    })
+}
+
+fn heartbeat(profile: Profile) -> Duration {
+    Duration::from_millis(match profile {
+        Profile::Steady => 50,
+        Profile::Balanced => 30,
+        Profile::Fast => 20,
     })
 }

@@ -195,15 +195,35 @@ fn probes_confirm_a_lost_host_after_a_cut_link() {
     });
 }
 
+/// The last fault waits until the member that has stalled has its table back, and has to come within ten seconds.
+fn after_a_stall(last_fault: LastFault) -> Plan {
+    Plan { faults: chaos::one_stalls, ..with(zonal(gray_plan(&[], last_fault)), |c| c.setup.min_hold_s = 3) }
+}
+
 /// The owner cannot tell a follower that has stalled from a cut link.
 #[test]
 #[ignore = "release: one of many stories; sim.sh --stories runs it too"]
 fn a_stall_after_a_stall_of_the_other_follower_is_noticed_late() {
-    // The last fault waits until the follower has its table back, and has to come within ten seconds.
-    let plan = with(zonal(gray_plan(&[], LastFault::Stall)), |c| c.setup.min_hold_s = 3);
-    assert_holds_with_effect(2 * SEEDS, &Plan { faults: chaos::one_stalls, ..plan }, |tally| {
+    assert_holds_with_effect(2 * SEEDS, &after_a_stall(LastFault::Stall), |tally| {
         tally.losses.longest_own_share() > ms(2_000)
     });
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn probes_confirm_a_lost_host_after_a_stall_of_the_other_follower() {
+    assert_holds_with_effect(4 * SEEDS, &after_a_stall(LastFault::Power), |tally| {
+        assert!(tally.losses.longest_own_share() < ms(1_000), "{tally}");
+        tally.has_happened(LOST_AFTER_BAD_LINKS)
+    });
+}
+
+#[test]
+#[ignore = "release: one of many stories; sim.sh --stories runs it too"]
+fn a_brief_stall_delays_no_failover() {
+    let plan = Plan { faults: chaos::one_stalls_briefly, ..after_a_stall(LastFault::Stall) };
+    let tally = assert_all_seeds_hold(2 * SEEDS, &plan);
+    assert_eq!(tally.count(LOST_AFTER_BAD_LINKS), 0, "the checks have excused a late verdict: {tally}");
 }
 
 /// With forwarding, the zone's clients must be served at once. Without it, they wait for `vipctl resume`.

@@ -241,10 +241,19 @@ pub fn one_cut_off(rng: &mut SmallRng, seats: usize, from: Duration, to: Duratio
 
 /// One member's vipd stalls for half a second.
 pub fn one_stalls(rng: &mut SmallRng, seats: usize, _: Duration, to: Duration) -> Schedule {
+    stall(rng.random_range(0..seats), to, Duration::from_millis(500))
+}
+
+/// One member's vipd stalls for 45 ms, which makes no acknowledgement late, even with the fastest profile.
+pub fn one_stalls_briefly(rng: &mut SmallRng, seats: usize, _: Duration, to: Duration) -> Schedule {
+    stall(rng.random_range(0..seats), to, Duration::from_millis(45))
+}
+
+fn stall(seat: usize, to: Duration, lasts: Duration) -> Schedule {
     let mut s = Schedule::default();
-    let seat = rng.random_range(0..seats);
-    s.add(to - Duration::from_secs(1), Act::Freeze { seat });
-    s.add(to - Duration::from_millis(500), Act::Thaw { seat });
+    let from = to - Duration::from_secs(1);
+    s.add(from, Act::Freeze { seat });
+    s.add(from + lasts, Act::Thaw { seat });
     s
 }
 

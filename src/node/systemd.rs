@@ -65,12 +65,12 @@ impl SystemdNotifier {
         }
     }
 
-    /// Notifies systemd that vipd is listening on its ports. `systemctl start` waits for this message.
+    /// Notifies systemd that a start or a reload has ended. `systemctl start` waits for this message.
     pub async fn notify_ready(&self) {
         self.notify("READY=1").await;
     }
 
-    /// Notifies systemd that a reload has begun. Call [`notify_ready`](Self::ready) when the reload is complete.
+    /// Notifies systemd that a reload has begun. Call [`notify_ready`](Self::notify_ready) when the reload is complete.
     pub async fn notify_reloading(&self) {
         // The timestamp lets systemd distinguish this reload from earlier ones (sd_notify(3)).
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);

@@ -6,11 +6,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use vipd_config::{ActiveConfig, Config};
 use vipd_datapath::probes;
@@ -44,6 +47,10 @@ use vipd_vpc::{Ec2RequestStamp, notices, own_interface, unmanaged, warm};
 use super::place::{self, VipInsideVpcError};
 use super::signals::StopSignals;
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
+
+/// How long a start waits for this member to be in service. That is enough for a call to EC2 that times out, and for an
+/// election. The wait needs a limit because HAProxy or the other members may start later.
+const START_LIMIT: Duration = Duration::from_secs(5);
 
 /// The error that restarts vipd after this member has abandoned its data directory or its log (`raft/reverted.rs`, `raft/diverged.rs`).
 /// A start that has waited uses it too, to read a corrected configuration or a late data directory.
@@ -97,7 +104,6 @@ async fn start_and_serve(
         return Err(SelfRestartRequest.into());
     }
     let (daemon, queues) = Daemon::new(config, transport, systemd, host_wait, log_queue)?;
-    stop.defer_shutdown_until_in_service(daemon.readiness.subscribe());
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
         StartingConsensus::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
@@ -106,7 +112,7 @@ async fn start_and_serve(
     };
     let preparing = daemon.prepare_host(&starting, metrics_problem);
     let Some(host) = stop.unless_stopped(preparing).await.transpose()? else { return Ok(()) };
-    daemon.report_ready().await;
+    stop.defer_until(daemon.report_to_systemd().await);
 
     let mut is_reload_pending = false;
     let finding = daemon.defer_reloads(
@@ -330,13 +336,12 @@ impl Daemon {
         Ok(EarlyStartupComponents { addresses, present, loops, doctor, counts })
     }
 
-    /// Notifies systemd that vipd is ready. vipd does not wait for the cluster first, because the other members may start
-    /// later.
-    async fn report_ready(&self) {
+    /// Starts the tasks that keep systemd informed. Returns the one that ends the start.
+    async fn report_to_systemd(&self) -> JoinHandle<()> {
         self.systemd.set_status("starting: asks IMDS, waits for the other members").await;
-        self.systemd.notify_ready().await;
         tokio::spawn(self.systemd.clone().feed_watchdog(self.loop_counter.clone()));
         tokio::spawn(show(self.systemd.clone(), self.readiness.subscribe()));
+        tokio::spawn(end_start(self.systemd.clone(), self.readiness.subscribe()))
     }
 
     async fn find_cluster(
@@ -579,6 +584,12 @@ fn start_probes(
         .spawn(move || runtime.block_on(probes::PortProbeTask { prober, plan, view }.run()))
         .context("cannot start the probes")?;
     Ok((planned, found))
+}
+
+/// Lets `systemctl start` return once this member is in service, so that a script's next command finds it able to hand over.
+async fn end_start(systemd: SystemdNotifier, mut readiness: watch::Receiver<MemberReadiness>) {
+    let _ = timeout(START_LIMIT, readiness.wait_for(|member| member.not_in_service.is_none())).await;
+    systemd.notify_ready().await;
 }
 
 /// Shows this member's state in `systemctl status`.

@@ -108,6 +108,32 @@ fn a_restart_that_begins_to_release_hands_over() {
     load.end(&lab, &next).assert_none_failed("a restart with another policy", &next);
 }
 
+/// The kernel accepts connections to the frozen HAProxy's socket and ports, so only the missing answer shows the freeze.
+#[test]
+fn clients_leave_an_haproxy_that_froze_during_a_restart() {
+    let lab = Lab::up("restartfrozen");
+    let owner = lab.relay_is_ready();
+    lab.stop_for_restart(&owner);
+    lab.ok(&["freeze", &owner, "--only", "haproxy"]);
+    lab.ok(&["start", &owner, "--only", "vipd"]);
+    lab.client_reaches(&lab.wait_for_takeover_from(&owner));
+    lab.wait_for_log(&owner, "or HAProxy is frozen");
+}
+
+/// Only an owner can move the zone's clients, so the others must not wait ten seconds for the one that restarts.
+#[test]
+#[ignore = "release: it needs a lab of its own"]
+fn a_failed_zone_ends_the_wait_for_the_owner() {
+    let (lab, owner) = Lab::zonal("restartzfail", &[]);
+    let [failed, third] = others(&owner)[..] else { panic!("three members") };
+    lab.stop_for_restart(&owner);
+    lab.ok(&["kill", failed, "--only", "haproxy"]);
+    lab.wait_for_entry_at(failed, |entry| entry != failed);
+    assert!(lab.get(&client(failed), &format!("{VIP}:8080"), "/").is_ok());
+    let log = lab.vipd_log(third);
+    assert!(!log.contains("its vipd is not back in time"), "{log}");
+}
+
 #[test]
 #[ignore = "release: it waits for ten seconds"]
 fn a_restart_that_never_ends_fails_no_request() {
@@ -138,14 +164,32 @@ fn a_start_that_hangs_is_not_elected() {
     lab.wait_for_takeover_from(&owner);
 }
 
-/// The host shuts down while the new process still waits for EC2, and the routes take effect late.
-fn shuts_down_while_starting(lab: &Lab, member: &str, client: &str) {
-    lab.set_route_lags(&[2_000; 3]);
-    let load = lab.load_from(client, VIP, member);
+/// Restarts vipd, and returns while the new process still waits for EC2.
+fn restart_slowly(lab: &Lab, member: &str) {
     lab.stop_for_restart(member);
     lab.arm(member, "start.survey", "stall:1000");
     lab.ok(&["start", member, "--only", "vipd"]);
     lab.wait_for_hit(member, "start.survey", 1);
+}
+
+#[test]
+#[ignore = "release: it needs fault points"]
+fn a_stop_during_the_start_hands_over() {
+    let lab = Lab::up_with_fault_points("restartstop");
+    let owner = lab.relay_is_ready();
+    let load = lab.load(&owner);
+    restart_slowly(&lab, &owner);
+    lab.ok(&["stop", &owner, "--only", "vipd"]);
+    lab.ok(&["stop", &owner, "--only", "haproxy"]);
+    let next = lab.wait_for_takeover_from(&owner);
+    load.end(&lab, &next).assert_none_failed("a stop after a restart", &next);
+}
+
+/// The host shuts down during the start, and the routes take effect late.
+fn shuts_down_while_starting(lab: &Lab, member: &str, client: &str) {
+    lab.set_route_lags(&[2_000; 3]);
+    let load = lab.load_from(client, VIP, member);
+    restart_slowly(lab, member);
     assert_eq!(lab.json(&["shut-down", member])[0]["exit_code"], 0);
     let (_, next) = lab.get(client, &format!("{VIP}:8080"), "/").unwrap();
     load.end(lab, next.trim()).assert_none_failed("a shutdown after a restart", next.trim());

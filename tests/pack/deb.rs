@@ -319,7 +319,7 @@ fn fault_07_systemd_never_gives_up_on_a_crash_loop() {
     for crashes in 1..=15 {
         booted.ok(&["systemctl", "kill", "--signal", "KILL", UNIT]);
         booted.wait_for_property(UNIT, "NRestarts", &crashes.to_string(), BOUND);
-        booted.wait_for_property(UNIT, "ActiveState", "active", BOUND);
+        until("vipd runs", BOUND, || status(&booted));
     }
     until("it owns", BOUND, || status(&booted).and_then(|s| holds(s["owner"] == "az-a", || s.to_string())));
 }

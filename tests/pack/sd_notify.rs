@@ -96,9 +96,8 @@ impl Drop for Member {
 fn vipd_reports_ready_owning_and_stopping() {
     let mut member = Member::start(&["az-a"]);
     let before = member.wait_for("READY=1");
-    assert!(before.iter().all(|m| !m.starts_with("WATCHDOG")), "{before:?}");
+    assert!(before.iter().any(|message| message == "STATUS=owns the VIP"), "ready too early: {before:?}");
     assert!(member.dir.path().join("admin.sock").exists(), "ready, but the socket is not served");
-    member.wait_for("STATUS=owns the VIP");
     member.wait_for_pings();
     member.signal(Signal::TERM);
     member.wait_for("STOPPING=1");
@@ -111,7 +110,7 @@ fn vipd_reports_ready_owning_and_stopping() {
 #[ignore = "test.sh: it needs root"]
 fn a_reload_reports_its_start_and_end() {
     let member = Member::start(&["az-a"]);
-    member.wait_for("STATUS=owns the VIP");
+    member.wait_for("READY=1");
     let file = member.dir.path().join("vipd.toml");
     let good = std::fs::read_to_string(&file).unwrap();
     for (text, words) in [

@@ -8,7 +8,7 @@ use vipd_api::problem::ProblemKind;
 use vipd_api::proto::{self, Member, Problem, Status};
 use vipd_api::words::HealthState;
 
-/// Whom a finding is about.
+/// Whether a problem of `status` becomes one finding for the cluster, or one for each member.
 enum FindingScope {
     Cluster,
     /// Each member that the problem names.

@@ -1,4 +1,5 @@
-//! Who serves what. Every decision here is a function of [`PlacementFacts`], which the engine collects (`decide/facts.rs`).
+//! Chooses the owner, and the member for each route table and Elastic IP.
+//! Every decision here is a function of [`PlacementFacts`], which the engine collects (`decide/facts.rs`).
 //!
 //! | question | answered in |
 //! |---|---|

@@ -15,7 +15,7 @@ use crate::decide::choice::evidence::service::ServiceGrade;
 use crate::decide::timing::{RESTART_CONFIRMATION, RESTART_WAIT};
 use crate::decide::{Effect, Engine, LogNotice, OwnershipStage, PeerReport, RaftRole};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Name, QuorumLossPolicy, RoutingMode, Term, Time};
+use vipd_model::{Name, QuorumLossPolicy, RoutingMode, Term, Time, UnreachablePortPolicy};
 
 /// The restart of the local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -158,6 +158,8 @@ impl Engine {
             || self.settings.reloadable.on_quorum_loss != QuorumLossPolicy::Hold
         {
             Err(RestartHandoverReason::AddressExpires)
+        } else if self.settings.reloadable.on_unreachable == UnreachablePortPolicy::Off {
+            Err(RestartHandoverReason::PortsUnreachable)
         } else {
             Ok(())
         }

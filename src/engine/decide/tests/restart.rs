@@ -99,6 +99,10 @@ fn an_owner_hands_over_at_once_if_waiting_is_unsafe() {
     unhealthy.unhealthy();
     for (mut w, why) in [
         (unhealthy, RestartHandoverReason::UnhealthyOrDrained),
+        (
+            World::steady_with(|s| s.reloadable.on_unreachable = UnreachablePortPolicy::Off),
+            RestartHandoverReason::PortsUnreachable,
+        ),
         (probed_owner(|s| s.address_lifetime = Some(secs(3600))), RestartHandoverReason::AddressExpires),
         (
             probed_owner(|s| s.reloadable.on_quorum_loss = QuorumLossPolicy::Release),

@@ -32,6 +32,15 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     encoding_rs::UTF_8.decode(bytes).0
 }
 
+/// Decodes a text that begins with a byte order mark, and leaves all other bytes as they are.
+pub fn without_byte_order_mark(bytes: Vec<u8>) -> Vec<u8> {
+    if encoding_rs::Encoding::for_bom(&bytes).is_some() {
+        decode(&bytes).into_owned().into_bytes()
+    } else {
+        bytes
+    }
+}
+
 pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(limit + 1).read_to_end(&mut bytes)?;

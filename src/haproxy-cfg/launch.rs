@@ -8,7 +8,7 @@ use crate::words::EnvironmentVariables;
 use vipd_config::root::FilesystemRoot;
 
 /// The maximum number of processes to scan when looking for HAProxy.
-const PROCESSES_MAX: usize = 10_000;
+pub(crate) const PROCESSES_MAX: usize = 10_000;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HaproxyInvocation {
@@ -62,7 +62,7 @@ impl HaproxyInvocation {
 
 /// If `-f` names a directory, HAProxy reads the .cfg files in it that are not hidden, and no subdirectory (management guide, "-f"). A directory that
 /// vipd may not list stands for itself, so that it counts as unread.
-fn files_behind(root: &FilesystemRoot, argument: &str) -> Vec<String> {
+pub(crate) fn files_behind(root: &FilesystemRoot, argument: &str) -> Vec<String> {
     if !root.can_list(argument) {
         return vec![argument.to_owned()];
     }
@@ -113,21 +113,21 @@ fn sees_other_files(root: &FilesystemRoot, pid: &str, paths: &[String]) -> bool 
 
 /// Returns the start time of the process, which is field 22 in proc_pid_stat(5). The first field after the command name
 /// is field 3.
-fn start_time(root: &FilesystemRoot, pid: &str) -> Option<u64> {
+pub(crate) fn start_time(root: &FilesystemRoot, pid: &str) -> Option<u64> {
     let stat = root.read(&format!("proc/{pid}/stat"))?;
     stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()
 }
 
 #[derive(Clone, Default)]
-struct HaproxyCommandLine {
+pub(crate) struct HaproxyCommandLine {
     /// The files and directories behind `-f`, or after `--`.
-    paths: Vec<String>,
+    pub paths: Vec<String>,
     /// The addresses behind `-S`.
     master_sockets: Vec<String>,
 }
 
 impl HaproxyCommandLine {
-    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Self {
         let mut command = Self::default();
         while let Some(word) = words.next() {
             match word {

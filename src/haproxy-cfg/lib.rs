@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   unit --> launch --paths, variables--> files --lines--> words --> parser --> ParsedHaproxyCfg --> intervals
-//!                                                                '--> digest
+//!              '--> process (for a rollout)                      '--> digest
 //! ```
 
 #![warn(unreachable_pub)]
@@ -18,6 +18,7 @@ mod intervals;
 mod launch;
 mod model;
 mod parser;
+pub mod process;
 mod response;
 mod rules;
 mod section;

@@ -34,6 +34,7 @@ mod poll;
 mod proxies;
 mod query;
 mod servers;
+pub mod snapshot;
 mod socket;
 mod stat;
 mod tcp;

@@ -291,10 +291,17 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             fault!(wait "loop.event");
             self.handle(event);
             if let Some(exit) = self.exit {
+                self.record_last_connections();
                 return log::log_exit(exit);
             }
             wake = self.engine.next_wakeup(clock::now());
         }
+    }
+
+    /// Records the connections that HAProxy's stop is about to end, if the host is shutting down.
+    fn record_last_connections(&self) {
+        let count = usize::try_from(self.engine.connections_ended_by_shutdown()).unwrap_or(usize::MAX);
+        self.adapters.timeline.record_reset(count, "its host has shut down".to_owned());
     }
 
     /// Passes `event` to the engine and publishes the resulting state. If the other members' reports have changed, the

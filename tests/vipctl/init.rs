@@ -15,6 +15,7 @@ mod changes;
 mod departures;
 mod directory;
 mod filter;
+mod hosts;
 mod keys;
 mod record;
 mod rollout;

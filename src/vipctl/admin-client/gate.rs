@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_hosts::status::MemberStanding;
 use vipd_api::advice::{GO_BACK, IF_MAINTENANCE};
 use vipd_api::problem::NameList;
 use vipd_api::proto::{Member, Status};
@@ -75,14 +76,16 @@ pub async fn own_view(session: &mut AdminSession, deadline: Instant) -> Result<S
     })
 }
 
+fn standing(member: &Member) -> MemberStanding {
+    let Member { reachable, voter, quarantined, .. } = *member;
+    MemberStanding { reachable, voter, quarantined, not_in_service: member.not_in_service.clone() }
+}
+
 fn lacks(member: &Member) -> Option<String> {
-    if !member.reachable {
-        return Some("it does not answer".to_owned());
-    }
-    Some(member.not_in_service().to_owned()).filter(|why| !why.is_empty())
+    standing(member).why_not_in_service().map(str::to_owned)
 }
 
 fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
-    let votes = member.reachable && member.voter && !member.quarantined && status.has_quorum();
+    let votes = standing(member).votes() && status.has_quorum();
     (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
 }

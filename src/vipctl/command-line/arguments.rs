@@ -4,9 +4,9 @@ use clap::{Parser, Subcommand};
 use vipctl_admin_client::GlobalArguments;
 use vipctl_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
-    rescue, rollout, routes, status, transfer_leader,
+    rescue, routes, status, transfer_leader,
 };
-use vipctl_setup::{apply, certs, iam_policy, init, install};
+use vipctl_setup::{apply, certs, host_haproxy, iam_policy, init, install, rollout};
 
 use crate::{completion, manual};
 
@@ -53,8 +53,8 @@ pub(crate) enum VipctlCommand {
     History(history::HistoryArguments),
     Drill(drill::DrillArguments),
     Init(Box<init::InitArguments>),
-    Apply(apply::Arguments),
-    Rollout(rollout::Arguments),
+    Apply(apply::ApplyArguments),
+    Rollout(rollout::RolloutArguments),
     Install(install::InstallArguments),
     Certs(certs::CertsArguments),
     Doctor(doctor::DoctorArguments),
@@ -70,6 +70,8 @@ pub(crate) enum VipctlCommand {
     Completion(completion::CompletionArguments),
     #[command(hide = true)]
     Manual(manual::ManPageArguments),
+    #[command(hide = true)]
+    HostHaproxy(host_haproxy::HostHaproxyArguments),
 }
 
 impl VipctlCommand {
@@ -84,6 +86,7 @@ impl VipctlCommand {
                 | Self::Import(_)
                 | Self::Completion(_)
                 | Self::Manual(_)
+                | Self::HostHaproxy(_)
                 | Self::Report(_)
                 | Self::Check(_)
                 | Self::Follow(_)

@@ -23,10 +23,10 @@ use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::reader;
 use vipctl_operate::{
     await_termination, check, doctor, drain, drill, follow, history, in_service, member, order, report,
-    rescue, rollout, routes, status, transfer_leader,
+    rescue, routes, status, transfer_leader,
 };
 use vipctl_setup::init::access::ClusterConnectionDefaults;
-use vipctl_setup::{apply, certs, iam_policy, init, install};
+use vipctl_setup::{apply, certs, host_haproxy, iam_policy, init, install, rollout};
 
 use crate::arguments::{VipctlArguments, VipctlCommand};
 
@@ -96,6 +96,7 @@ async fn dispatch(
             rollout::run(&cli.global, access.map(|access| &access.blueprint), &arguments).await
         }
         VipctlCommand::Install(arguments) => install::run(&arguments, output).await,
+        VipctlCommand::HostHaproxy(arguments) => host_haproxy::run(&arguments).await,
         VipctlCommand::Certs(arguments) => certs::run(&arguments, output),
         VipctlCommand::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
         VipctlCommand::Report(arguments) => report::run(&cli.global, &arguments).await,

@@ -2,9 +2,9 @@
 //! line in argument errors.
 
 use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 use vipctl_common::error::{CliError, CliErrorKind};
 
 use crate::arguments::VipctlArguments;
@@ -37,10 +37,20 @@ pub(crate) fn parse() -> Result<VipctlArguments, clap::Error> {
     let mut root = command();
     let matches = root.try_get_matches_from_mut(std::env::args_os())?;
     let cli = VipctlArguments::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
-    Ok(VipctlArguments {
-        has_default_endpoint: matches.value_source("endpoints") == Some(ValueSource::DefaultValue),
-        ..cli
-    })
+    let has_default_endpoint = matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
+    if has_default_endpoint && may_swallow_timeout(&matches) {
+        let message = "--timeout would not reach the hosts' command. Put the whole command after --";
+        return Err(root.error(ErrorKind::ArgumentConflict, message));
+    }
+    Ok(VipctlArguments { has_default_endpoint, ..cli })
+}
+
+/// In `rollout run deploy --timeout 30s`, the option is meant for `deploy`, because a rollout over SSH has no use for it.
+fn may_swallow_timeout(matches: &ArgMatches) -> bool {
+    let run = matches.subcommand_matches("rollout").and_then(|rollout| rollout.subcommand_matches("run"));
+    let line = run.and_then(|run| run.get_one::<String>("line"));
+    line.is_some_and(|line| !line.contains(' '))
+        && matches.value_source("timeout") == Some(ValueSource::CommandLine)
 }
 
 /// Builds the argument parser. Every command accepts all global options, but `LOCAL_COMMANDS` ignore the connection

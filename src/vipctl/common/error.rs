@@ -3,12 +3,12 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::render::{self, TerminalWidth, TextStyle, tone};
 
 /// The category of an error. These names appear in members' error responses and in the JSON output.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CliErrorKind {
     Failed,
@@ -31,13 +31,30 @@ impl CliErrorKind {
     }
 }
 
+/// Names an error on which another vipctl acts. The names are stable, whereas the sentences of an error are not.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "code", content = "value")]
+pub enum CliErrorCode {
+    /// Neither the host nor the bundle has a usable key.
+    NeedsKey,
+    /// `install` needs `--haproxy-socket` with this path.
+    NeedsSocket(String),
+    /// `install` needs `--discard-edits`.
+    HasEdits,
+    /// `install` needs `--roll-back`.
+    OutdatedBundle,
+}
+
 /// An error as vipctl reports it: its kind, its cause and the next step.
-#[derive(Clone, Debug, Serialize, thiserror::Error)]
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{cause}")]
 pub struct CliError {
     pub kind: CliErrorKind,
     pub cause: String,
     pub next: String,
+    /// Also `None` for a code of a later version.
+    #[serde(flatten)]
+    pub code: Option<CliErrorCode>,
 }
 
 #[derive(Serialize)]
@@ -47,7 +64,11 @@ struct ErrorOutput<'a> {
 
 impl CliError {
     pub fn new(kind: CliErrorKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { kind, cause: cause.into(), next: next.into() }
+        Self { kind, cause: cause.into(), next: next.into(), code: None }
+    }
+
+    pub fn with_code(self, code: CliErrorCode) -> Self {
+        Self { code: Some(code), ..self }
     }
 
     /// An error that no input should be able to cause.

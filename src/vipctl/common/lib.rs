@@ -1,4 +1,4 @@
-//! What all commands of vipctl share: errors, output, durations, new files, shell quoting and ssh. It calls no member's API.
+//! What all commands of vipctl share: errors, output, durations, new files, shell quoting and signals. It calls no member's API.
 //!
 //! ```text
 //! a command -> console (where the text goes) -> error (cause, next step, exit code) -> render (how it looks)
@@ -14,6 +14,6 @@ pub mod json;
 pub mod keepalived;
 pub mod new_file;
 pub mod reader;
-pub mod remote;
 pub mod render;
 pub mod shell;
+pub mod signals;

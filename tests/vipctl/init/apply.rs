@@ -1,25 +1,27 @@
 //! `apply.sh`, with a stand-in for `ssh` that answers from files. The choice of the steps is tested against a model in
-//! `src/vipctl/setup/apply/tests`, and against real hosts in `tests/pack`.
+//! `src/vipctl/setup/tests`, and against real hosts in `tests/pack`.
 
 use vipd_transport::tls::describe;
 
 use super::changes::{AZ_C, AZ_D, NAMED};
+use super::hosts::SSH_COMMAND;
 use super::*;
 
-/// A host answers a dry run with the file `dry-ADDRESS`, which an installation deletes, or else reports no difference. The
-/// file `fails-ADDRESS` has ssh's own complaint. `log` gets the commands that change something.
-const SSH: &str = r#"
-host=$1; shift
-[ ! -e "hangs-$host" ] || exec sleep 100 >/dev/null
-[ ! -e "fails-$host" ] || { cat "fails-$host" >&2; exit 255; }
-echo Welcome
-case $* in
-test*) ;;
-*grep*) [ ! -e "foreign-$host" ] ;;
+/// A host answers a dry run with the file `dry-ADDRESS`, which an installation deletes, or else reports no difference. `log`
+/// gets the commands that change something. Each of them then runs the file `step`, if there is one.
+const HOST: &str = r#"
+case "$program $*" in
+'grep -qF'*) [ ! -e "foreign-$host" ] ;;
+grep* | 'systemctl is-system-running') exit 1 ;;
 *--discard-edits*--dry-run*) cat "discarding-$host" ;;
 *--dry-run*) cat "dry-$host" 2>/dev/null || echo '{"changes":[],"discarded":[],"written":[],"action":"reload","warnings":[],"outdated":false}' ;;
-*status*) cat status ;;
-*) input=$(head -c 11); echo "$host $*${input:+ < $input}" >>log; [ ! -e refuses ] || exit 4; rm -f "dry-$host" ;;
+'vipctl status'*) cat status ;;
+*)
+    input=$(head -c 11)
+    echo "$host sudo $program $*${input:+ < $input}" >>log
+    [ ! -e step ] || . ./step
+    rm -f "dry-$host"
+    ;;
 esac
 "#;
 
@@ -38,10 +40,6 @@ impl Outcome {
 }
 
 impl Machine {
-    fn write(&self, file: &str, text: &impl ToString) {
-        std::fs::write(self.0.path().join(file), text.to_string()).unwrap();
-    }
-
     /// Makes the cluster consist of the hosts in `dir`, in service and with their bundles' keys. az-a is the owner.
     fn set_cluster(&self, dir: &str) {
         let member = |name: &str| {
@@ -77,18 +75,21 @@ impl Machine {
         self.write("status", &status);
     }
 
-    fn set_refusal(&self, host: &str, next: &str) {
-        let error = json!({"error": {"kind": "refused", "cause": "it is refused", "next": next}});
-        self.write(&format!("dry-{host}"), &error);
-        self.write(&format!("discarding-{host}"), &error);
+    /// `error` has the fields that the refusal has besides its kind and its cause.
+    fn set_refusal(&self, host: &str, mut error: Value) {
+        error["kind"] = json!("refused");
+        error["cause"] = json!("it is refused");
+        let page = json!({"error": error});
+        self.write(&format!("dry-{host}"), &page);
+        self.write(&format!("discarding-{host}"), &page);
     }
 
     /// Runs `line` with `$SSH` set.
     fn run_with_ssh(&self, line: &str) -> Outcome {
-        self.write("my ssh", &SSH);
-        self.write("line", &line);
+        self.set_up_hosts("vipctl systemctl grep tee", HOST);
+        self.write("line", line);
         let said = self.shell(&format!(
-            "ln -sf {} bin; : >log; : >calls; export SSH=\"sh 'my ssh'\"; code=0; echo input | sh line 2>&1 || code=$?; echo; echo $code",
+            "ln -sf {} bin; : >log; : >calls; : >logins; export SSH=\"{SSH_COMMAND}\"; code=0; echo input | sh line 2>&1 || code=$?; echo; echo $code",
             env!("CARGO_BIN_EXE_vipctl")
         ));
         let (said, code) = said.trim_end().rsplit_once('\n').unwrap();
@@ -136,6 +137,7 @@ async fn the_dry_run_prints_the_commands_of_the_real_run() {
     let owner_last = [HOSTS[1], HOSTS[2], HOSTS[0]].map(install);
     let real = machine.run_with_ssh(apply);
     assert!(real.code == 0 && real.calls == owner_last, "{}", real.said);
+    assert_eq!(machine.logins(), HOSTS);
     assert!(
         real.said.starts_with("[1] prepare AWS\n") && real.said.contains("All steps are done"),
         "{}",
@@ -162,7 +164,7 @@ async fn a_change_of_settings_does_not_call_aws() {
 async fn a_failed_step_stops_the_run_and_names_what_is_missing() {
     let machine = Machine::running().await;
     HOSTS.iter().for_each(|host| machine.set_lacking(host, "crl.pem"));
-    machine.write("refuses", &"");
+    machine.write("step", "exit 4");
     let outcome = machine.run_with_ssh("sh edge/apply.sh");
     assert_eq!((outcome.code, outcome.calls.len()), (1, 1), "{}", outcome.said);
     assert!(
@@ -170,15 +172,42 @@ async fn a_failed_step_stops_the_run_and_names_what_is_missing() {
         "{}",
         outcome.said
     );
-    machine.shell("rm refuses");
+    machine.shell("rm step");
     assert_eq!(machine.run_with_ssh(&format!("unset SSH; {}", outcome.advice("SSH="))).code, 0);
+}
+
+#[tokio::test]
+async fn a_step_prints_one_line_and_its_warnings_unless_it_fails() {
+    let machine = Machine::running().await;
+    machine.set_lacking(HOSTS[1], "vipd.toml");
+    machine.write("step", "echo chatter; echo complaint >&2; exit 4");
+    let failed = machine.run_with_ssh("sh edge/apply.sh");
+    let command = "sh 'my ssh' 10.0.2.10 sudo vipctl install --replace-all --wait 2m - < edge/az-b.bundle";
+    let lines: Vec<&str> = failed.said.lines().take(4).collect();
+    assert_eq!((failed.code, lines), (1, vec!["[1] install az-b", command, "chatter", "complaint"]));
+
+    machine.write("step", "echo chatter; echo 'warning: the disk is nearly full' >&2");
+    let passed = machine.run_with_ssh("sh edge/apply.sh");
+    let lines: Vec<&str> = passed.said.lines().collect();
+    assert_eq!(lines[..2], ["[1] install az-b", "warning: az-b: the disk is nearly full"]);
+    assert!(passed.code == 0 && matches!(lines[2..], [last] if last.starts_with("All steps")), "{lines:?}");
+}
+
+#[tokio::test]
+async fn a_later_run_stops_this_one() {
+    let machine = Machine::running().await;
+    HOSTS.iter().for_each(|host| machine.set_lacking(host, "vipd.toml"));
+    machine.write("step", "echo 9000000000000000000 a colleague >hosts/10.0.3.10/run/vipctl/run");
+    let outcome = machine.run_with_ssh("sh edge/apply.sh");
+    assert!(outcome.code == 1 && outcome.calls == [install(HOSTS[1])], "{}", outcome.said);
+    assert!(outcome.said.contains("az-c: a later run has taken over: a colleague"), "{}", outcome.said);
 }
 
 #[tokio::test]
 async fn a_step_without_an_effect_is_no_success() {
     let machine = Machine::running().await;
     machine.set_lacking(HOSTS[1], "crl.pem");
-    let outcome = machine.run_with_ssh("echo 'exit 0' >bin/rm; chmod +x bin/rm; sh edge/apply.sh");
+    let outcome = machine.run_with_ssh("echo exit 0 >step; sh edge/apply.sh");
     assert!(outcome.code == 1 && outcome.said.contains("has had no effect"), "{}", outcome.said);
     assert!(outcome.advice("sudo").starts_with("sudo tee /etc/vipd/crl.pem < edge/crl.pem && "));
 }
@@ -187,7 +216,7 @@ async fn a_step_without_an_effect_is_no_success() {
 async fn a_revocation_does_not_wait_for_a_host_that_is_down() {
     let machine = Machine::running().await;
     machine.set_lacking(HOSTS[1], "crl.pem");
-    machine.write("fails-10.0.3.10", &"ssh: connect to host 10.0.3.10 port 22: Connection timed out");
+    machine.write("fails-10.0.3.10", "ssh: connect to host 10.0.3.10 port 22: Connection timed out");
     machine.silence_az_c();
     let outcome = machine.run_with_ssh("sh edge/apply.sh");
     assert!(outcome.code == 1 && outcome.said.contains("--skip az-c"), "{}", outcome.said);
@@ -199,7 +228,7 @@ async fn a_revocation_does_not_wait_for_a_host_that_is_down() {
 async fn a_revocation_does_not_wait_for_a_host_that_hangs() {
     let machine = Machine::running().await;
     machine.set_lacking(HOSTS[1], "crl.pem");
-    machine.write("hangs-10.0.1.10", &"");
+    machine.write("hangs-10.0.1.10", "");
     let outcome = machine.run_with_ssh("sh edge/apply.sh");
     assert!(outcome.code == 1 && outcome.said.contains("it has timed out"), "{}", outcome.said);
     assert!(matches!(&outcome.calls[..], [call] if call.starts_with(HOSTS[1])), "{:?}", outcome.calls);
@@ -225,7 +254,7 @@ async fn a_list_behind_a_change_comes_with_the_command_that_forces_it() {
             .write(&format!("dry-{host}"), &page.replace("crl.pem\"", "crl.pem\", \"/etc/vipd/vipd.toml\""));
     }
     let without_aws = machine.run_with_ssh("rm edge/aws.added; FAILS=put-role-policy sh edge/apply.sh");
-    machine.write("fails-10.0.3.10", &"No route to host");
+    machine.write("fails-10.0.3.10", "No route to host");
     let without_host = machine.run_with_ssh("sh edge/apply.sh");
     for outcome in [without_aws, without_host] {
         assert!(outcome.code == 1 && outcome.said.contains("install the list by hand: "), "{}", outcome.said);
@@ -238,7 +267,7 @@ async fn a_list_that_is_held_back_comes_with_the_command_that_forces_it() {
     let machine = Machine::running().await;
     machine.plan(AZ_C, AZ_D).await;
     machine.set_lacking(HOSTS[1], "crl.pem");
-    machine.write("refuses", &"");
+    machine.write("step", "exit 4");
     let outcome = machine.run_with_ssh("sh edge/apply.sh");
     assert!(outcome.code == 1 && outcome.said.contains("That locks az-c out"), "{}", outcome.said);
     assert!(
@@ -250,13 +279,13 @@ async fn a_list_that_is_held_back_comes_with_the_command_that_forces_it() {
 async fn only_a_host_that_seems_down_gets_the_advice_to_skip_it() {
     let machine = Machine::running().await;
     machine.set_lacking(HOSTS[1], "vipd.toml");
-    machine.write("fails-10.0.1.10", &"ec2-user@10.0.1.10: Permission denied (publickey).");
+    machine.write("fails-10.0.1.10", "ec2-user@10.0.1.10: Permission denied (publickey).");
     let denied = machine.run_with_ssh("sh edge/apply.sh");
     assert!(denied.code == 1 && denied.calls.is_empty(), "{}", denied.said);
     assert!(denied.said.contains("set SSH") && !denied.said.contains("--skip"), "{}", denied.said);
 
     std::fs::remove_file(machine.0.path().join("fails-10.0.1.10")).unwrap();
-    machine.write("fails-10.0.3.10", &"ssh: connect to host 10.0.3.10 port 22: Connection timed out");
+    machine.write("fails-10.0.3.10", "ssh: connect to host 10.0.3.10 port 22: Connection timed out");
     let shut_out = machine.run_with_ssh("sh edge/apply.sh");
     assert!(shut_out.said.contains("set SSH") && !shut_out.said.contains("--skip"), "{}", shut_out.said);
 
@@ -269,17 +298,33 @@ async fn only_a_host_that_seems_down_gets_the_advice_to_skip_it() {
 
 #[tokio::test]
 async fn an_advised_option_comes_with_its_whole_command() {
-    for (next, option) in [
-        ("make the same edits, or add --discard-edits. Nothing was changed", "--discard-edits"),
-        ("install with --haproxy-socket /run/h.sock: stats socket", "--haproxy-socket /run/h.sock"),
+    for (error, option) in [
+        (json!({"next": "mend it", "code": "has-edits"}), "--discard-edits"),
+        (json!({"next": "mend it", "code": "outdated-bundle"}), "--roll-back"),
+        (
+            json!({"next": "mend it", "code": "needs-socket", "value": "/run/h.sock"}),
+            "--haproxy-socket /run/h.sock",
+        ),
     ] {
         let machine = Machine::running().await;
-        machine.set_refusal(HOSTS[1], next);
+        machine.set_refusal(HOSTS[1], error);
         let refused = machine.run_with_ssh("sh edge/apply.sh");
         assert!(refused.code == 1 && refused.calls.is_empty(), "{}", refused.said);
         let typed = machine.run_with_ssh(refused.advice("sh 'my ssh'"));
         let call = format!("10.0.2.10 sudo vipctl install --replace-all {option} - < vipd bundle");
         assert!(typed.code == 0 && typed.calls == [call], "{}", typed.said);
+    }
+}
+
+#[tokio::test]
+async fn a_sentence_without_a_known_code_draws_no_command() {
+    let next = "add --discard-edits";
+    for error in [json!({"next": next}), json!({"next": next, "code": "of-a-later-version"})] {
+        let machine = Machine::running().await;
+        machine.set_refusal(HOSTS[1], error);
+        let refused = machine.run_with_ssh("sh edge/apply.sh");
+        assert!(refused.code == 1 && refused.calls.is_empty(), "{}", refused.said);
+        assert!(!refused.advice(next).contains("vipctl install"), "{}", refused.said);
     }
 }
 
@@ -291,7 +336,7 @@ async fn only_a_takeover_leaves_further_settings_on_a_host() {
         ("vipd.toml.installed", json!(5), 1),
     ] {
         let machine = Machine::running().await;
-        machine.set_refusal(HOSTS[1], "add --discard-edits");
+        machine.set_refusal(HOSTS[1], json!({"next": "mend it", "code": "has-edits"}));
         let page = json!({
             "changes": [{"key": "health.fall", "old": 7, "new": new}],
             "discarded": [{"key": "health.fall", "old": null, "new": 7}],
@@ -382,10 +427,10 @@ async fn a_former_host_is_stopped_unless_it_is_another_clusters() {
         machine.run_with_ssh("sh edge/apply.sh --dry-run").said.contains("10.0.4.10 sudo systemctl disable")
     };
     assert!(stops());
-    machine.write("foreign-10.0.4.10", &"");
+    machine.write("foreign-10.0.4.10", "");
     assert!(!stops());
 
-    let outcome = machine.run_with_ssh("rm foreign-*; touch refuses; sh edge/apply.sh");
+    let outcome = machine.run_with_ssh("rm foreign-*; echo exit 4 >step; sh edge/apply.sh");
     assert!(outcome.code == 0 && outcome.said.contains("Terminate that host, or repeat"), "{}", outcome.said);
 }
 
@@ -452,7 +497,7 @@ async fn the_manuals_steps_for_a_stolen_key_revoke_first() {
         machine.vipctl(&format!("init {} {role}{} {}", NAMED[..2].join(" "), NAMED[2], OFFLINE.join(" ")));
         machine.set_cluster("edge");
         machine.silence_az_c();
-        machine.write("fails-10.0.3.10", &"No route to host");
+        machine.write("fails-10.0.3.10", "No route to host");
         machine.set_lacking("10.0.4.10", "member.key");
         let stolen = describe(machine.bundle("az-c").cert.unwrap().as_bytes()).unwrap();
         let (mut calls, mut said) = (Vec::new(), String::new());

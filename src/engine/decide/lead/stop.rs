@@ -84,6 +84,12 @@ impl Engine {
         self.shutdown.is_some_and(|stopping| stopping.scope == StopScope::Host)
     }
 
+    /// Returns how many connections this member still serves after its handover, if its host is shutting down.
+    pub fn connections_ended_by_shutdown(&self) -> u64 {
+        let remaining = self.relay_status(self.now, &self.settings.me).remaining_connections;
+        remaining.filter(|_| self.is_host_stopping()).map_or(0, |(count, _)| count)
+    }
+
     pub(crate) fn stop_request(&self) -> ControlRequest {
         let reason = SwitchoverCause::Stop.reason(&self.settings.me, "");
         let action = RequestedAction::Transfer {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use vipctl_admin_client::VipctlAdminClient;
 use vipctl_common::error::CliError;
 use vipctl_common::render::{self, TableColumn};
+use vipctl_common::signals::InterruptSignals;
 use vipd_api::proto::{HistoryRequest, Move};
 use vipd_model::WallMs;
 
@@ -20,7 +21,6 @@ use super::clients::{
 };
 use super::steps::FailoverDrill;
 use crate::moves;
-use crate::signals::InterruptSignals;
 
 /// A connection that takes this long belongs to a gap although it was answered, because its first SYN was probably lost.
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::signals::InterruptSignals;
 use vipd_api::proto::{Connection, Member, Move, Route, Status};
 use vipd_api::relay::targets;
 use vipd_api::routes::elastic_ips_move;
@@ -14,7 +15,6 @@ use vipd_api::routes::elastic_ips_move;
 use super::clients::DrillClients;
 use super::steps::{DrillLeg, FailoverDrill, LEAD_IN, LEAD_OUT, STATUS_INTERVAL, address_of, with_damage};
 use crate::order::{self, Order};
-use crate::signals::InterruptSignals;
 use crate::view::{self, PartialClusterStatus};
 
 /// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
@@ -52,6 +52,7 @@ pub(super) async fn run(
             kind: stuck.kind,
             cause: format!("{error}; {member} may still be drained: {stuck}"),
             next: format!("vipctl undrain {member}"),
+            code: None,
         },
     })
 }

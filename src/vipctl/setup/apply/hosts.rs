@@ -6,46 +6,49 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use vipctl_admin_client::DEFAULT_ENDPOINT;
 use vipctl_common::error::{CliError, CliErrorKind};
-use vipctl_common::remote::{SshCommandResult, SshError, SshHost};
+use vipctl_hosts::host::{DRAIN_LIMIT, Host, LOGIN_LIMIT, QUERY_LIMIT};
+use vipctl_hosts::shell::{CommandOutput, HostCommand, HostConnector, ShellError};
+use vipctl_hosts::ssh::SshConnector;
 use vipd_config::bundle::BlueprintHost;
-use vipd_model::{Name, ReleaseVersion};
+use vipd_model::Name;
 
-use super::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
-use super::step::{Action, Call, Step};
+use super::converge::LookScope;
+use super::state::{
+    ClusterObservation, ClusterPhase, ClusterView, HostDifference, HostObservation, WantedCluster,
+};
+use super::step::{ApplyStep, HostCall, StepAction};
 use crate::init::departures::HostDeparture;
 use crate::init::directory::{AWS_SCRIPT, InitOutputDirectory};
 use crate::install::{CONFIGURATION, RECORD};
 
-/// How long a login may take, including ssh's questions to the user. ssh itself waits forever for a host that hangs.
-const LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
-
 /// How long the login at a host that has left may take. Such a host is often terminated, and ssh would try for minutes.
-const FORMER_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+const FORMER_LOGIN_LIMIT: Duration = Duration::from_secs(10);
 
-/// The exit codes of `vipctl status` with a majority: 6 reports an outage.
-const WITH_MAJORITY: [Option<i32>; 2] = [Some(0), Some(6)];
+/// How long a step other than a drain may take. The longest is an installation, which waits for two minutes before its restart,
+/// and as long after it.
+const STEP_LIMIT: Duration = Duration::from_mins(8);
 
-pub(super) struct Hosts {
-    logins: BTreeMap<Ipv4Addr, Result<SshHost, SshError>>,
+pub(crate) struct ApplyHosts {
+    connector: Rc<SshConnector>,
+    /// A host that has refused the first login gets no second one.
+    logins: BTreeMap<Ipv4Addr, Result<Rc<Host>, ShellError>>,
     /// The hosts that have left lately, and may still run vipd.
     formers: Vec<HostDeparture>,
-    /// The endpoint of each vipd whose `admin.socket` is not the default.
-    endpoints: BTreeMap<Ipv4Addr, String>,
 }
 
 /// The JSON of `vipctl install --dry-run`.
 #[derive(Deserialize)]
-struct DryRun {
-    changes: Vec<Change>,
-    discarded: Vec<Change>,
+struct InstallDryRun {
+    changes: Vec<SettingChange>,
+    discarded: Vec<SettingChange>,
     written: Vec<PathBuf>,
     action: String,
     warnings: Vec<String>,
@@ -53,113 +56,133 @@ struct DryRun {
 }
 
 #[derive(Deserialize)]
-struct Change {
+struct SettingChange {
     key: String,
     old: Option<Value>,
     new: Option<Value>,
 }
 
-#[derive(Deserialize)]
-struct Status {
-    cluster: Name,
-    owner: Option<Name>,
-    members: Vec<Member>,
-}
-
-#[derive(Deserialize)]
-struct Failure {
-    kind: String,
-    cause: String,
-    next: String,
-}
-
 /// What `vipctl status` shows of a host's vipd.
-enum Daemon {
+enum DaemonAnswer {
     /// It does not answer, or belongs to another cluster.
     Absent,
     /// It waits to form or join a cluster.
     Alone,
     NoMajority,
-    Sees(View),
+    Sees(ClusterView),
 }
 
-async fn log_in(address: Ipv4Addr, limit: Duration) -> Result<SshHost, SshError> {
-    let login = tokio::time::timeout(limit, SshHost::log_in(address)).await;
-    login.unwrap_or_else(|_| Err(SshError::Down("it has timed out".to_owned())))
-}
-
-impl Hosts {
+impl ApplyHosts {
     /// Logs in at one host after the other, because ssh may ask the user about a host's key.
-    pub(super) async fn log_in(directory: &InitOutputDirectory, wanted: &Wanted) -> Self {
-        let mut logins = BTreeMap::new();
+    pub(crate) async fn log_in(directory: &InitOutputDirectory, wanted: &WantedCluster) -> Self {
+        let mut hosts = Self {
+            connector: Rc::new(SshConnector::of_environment()),
+            logins: BTreeMap::new(),
+            formers: Vec::new(),
+        };
         for host in wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)) {
-            logins.insert(host.address, log_in(host.address, LOGIN_TIMEOUT).await);
+            hosts.logins.insert(host.address, hosts.open(&host.name, host.address, LOGIN_LIMIT).await);
         }
-        let mut formers = Vec::new();
         for former in
             directory.recent_departures().into_iter().filter(|one| !wanted.skipped.contains(&one.name))
         {
-            let login = log_in(former.address, FORMER_LOGIN_TIMEOUT).await;
+            let login = hosts.open(&former.name, former.address, FORMER_LOGIN_LIMIT).await;
             // A mistyped address may be that of another cluster's member, and that cluster may have the same name.
-            if let (Ok(remote), Some((line, path))) = (&login, directory.mark_of_ca())
-                && remote.run(&["grep", "-qF", &line, &path], &[]).await.is_ok_and(|reply| !reply.is_ok())
+            if let (Ok(host), Some((line, path))) = (&login, directory.mark_of_ca())
+                && let Ok(output) =
+                    host.try_run(&HostCommand::query(["grep", "-qF", &line, &path]), QUERY_LIMIT).await
+                && !output.is_ok()
             {
                 continue;
             }
-            logins.insert(former.address, login);
-            formers.push(former);
+            hosts.logins.insert(former.address, login);
+            hosts.formers.push(former);
         }
-        Self { logins, formers, endpoints: BTreeMap::new() }
+        hosts
+    }
+
+    async fn open(&self, name: &Name, address: Ipv4Addr, limit: Duration) -> Result<Rc<Host>, ShellError> {
+        let host = Host::new(self.connector.clone(), name.clone(), address.to_string());
+        host.log_in(limit).await?;
+        Ok(Rc::new(host))
+    }
+
+    pub(crate) fn reached(&self) -> Vec<Rc<Host>> {
+        self.logins.values().flatten().cloned().collect()
     }
 
     /// Returns the hosts that have left, and could not be asked whether their vipd runs.
-    pub(super) fn unreached_formers(&self) -> impl Iterator<Item = &HostDeparture> {
-        self.formers.iter().filter(|former| self.remote(former.address).is_err())
+    pub(crate) fn unreached_formers(&self) -> impl Iterator<Item = &HostDeparture> {
+        self.formers.iter().filter(|former| self.host(former.address).is_err())
     }
 
-    pub(super) async fn look(
-        &mut self,
+    pub(crate) async fn look(
+        &self,
         directory: &InitOutputDirectory,
-        wanted: &Wanted,
-        done: Vec<Step>,
-    ) -> Seen {
-        let present = Vec::from_iter(wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)));
-        let sights = join_all(present.iter().map(|host| self.sight(host, directory))).await;
-        let mut hosts = BTreeMap::new();
-        self.endpoints.clear();
-        for (host, (sight, socket)) in present.iter().zip(sights) {
-            let endpoint = socket.map(|path| format!("unix:{}", path.display()));
-            self.endpoints
-                .extend(endpoint.filter(|one| one != DEFAULT_ENDPOINT).map(|one| (host.address, one)));
-            hosts.insert(host.name.clone(), sight);
-        }
+        wanted: &WantedCluster,
+        scope: LookScope<'_>,
+        done: Vec<ApplyStep>,
+    ) -> ClusterObservation {
+        let present: Vec<&BlueprintHost> =
+            wanted.hosts.iter().filter(|host| !wanted.skipped.contains(&host.name)).collect();
+        let sights = join_all(present.iter().map(async |host| match scope.known_observation(&host.name) {
+            Some(known) => (host.name.clone(), known.clone()),
+            None => (host.name.clone(), self.observe(host, directory).await),
+        }));
+        let hosts: BTreeMap<Name, HostObservation> = sights.await.into_iter().collect();
+        let cluster = match scope.last_view() {
+            Some(last) if let DaemonAnswer::Sees(view) = self.daemon(last.via, directory).await => {
+                ClusterPhase::Running(view)
+            }
+            _ => self.find_cluster(&present, &hosts, directory).await,
+        };
+        let formers =
+            self.formers.iter().filter(|former| self.host(former.address).is_ok()).cloned().collect();
+        ClusterObservation { aws: directory.aws(), hosts, cluster, formers, done }
+    }
+
+    async fn find_cluster(
+        &self,
+        present: &[&BlueprintHost],
+        hosts: &BTreeMap<Name, HostObservation>,
+        directory: &InitOutputDirectory,
+    ) -> ClusterPhase {
         let addresses =
             present.iter().map(|host| host.address).chain(self.formers.iter().map(|old| old.address));
+        let mut phase = ClusterPhase::Unformed;
         let daemons = join_all(addresses.map(|address| self.daemon(address, directory))).await;
-        let formers =
-            self.formers.iter().filter(|former| self.remote(former.address).is_ok()).cloned().collect();
-
-        // A vipd that runs and does not answer may well belong to a cluster.
-        let is_mute = present.iter().zip(&daemons).any(|(host, daemon)| {
-            matches!((hosts.get(&host.name), daemon), (Some(Sight::Files(files)), Daemon::Absent) if files.is_running)
-        });
-        let view =
-            daemons.iter().find_map(|daemon| if let Daemon::Sees(view) = daemon { Some(view) } else { None });
-        let cluster = match view {
-            Some(view) => Cluster::Running(view.clone()),
-            None if is_mute || daemons.iter().any(|one| matches!(one, Daemon::NoMajority)) => {
-                Cluster::NoMajority
+        for (place, daemon) in daemons.into_iter().enumerate() {
+            let sight = present.get(place).and_then(|host| hosts.get(&host.name));
+            let is_running = matches!(sight, Some(HostObservation::Files(files)) if files.is_running);
+            match daemon {
+                DaemonAnswer::Sees(view) => return ClusterPhase::Running(view),
+                DaemonAnswer::NoMajority => phase = ClusterPhase::NoMajority,
+                // A vipd that runs and does not answer may well belong to a cluster.
+                DaemonAnswer::Absent if is_running => phase = ClusterPhase::NoMajority,
+                DaemonAnswer::Absent | DaemonAnswer::Alone => {}
             }
-            None => Cluster::Unformed,
-        };
-        Seen { aws: directory.aws(), hosts, cluster, formers, done }
+        }
+        phase
+    }
+
+    async fn observe(&self, host: &BlueprintHost, directory: &InitOutputDirectory) -> HostObservation {
+        let (sight, socket) = self.sight(host, directory).await;
+        if let Ok(login) = self.host(host.address) {
+            let endpoint = socket.map(|path| format!("unix:{}", path.display()));
+            login.set_endpoint(endpoint.filter(|endpoint| endpoint != DEFAULT_ENDPOINT));
+        }
+        sight
     }
 
     /// Also returns the socket of the host's present `vipd.toml`.
-    async fn sight(&self, host: &BlueprintHost, directory: &InitOutputDirectory) -> (Sight, Option<PathBuf>) {
+    async fn sight(
+        &self,
+        host: &BlueprintHost,
+        directory: &InitOutputDirectory,
+    ) -> (HostObservation, Option<PathBuf>) {
         let config = match directory.blueprint().check(&host.name) {
             Ok(config) => config,
-            Err(error) => return (refusal(CliError::bug(error)), None),
+            Err(error) => return (HostObservation::Refusal(CliError::bug(error)), None),
         };
         let (run, keep_configuration) = match self.dry_run(host, directory).await {
             Ok(found) => found,
@@ -168,7 +191,7 @@ impl Hosts {
         let writes = |path: Option<&Path>| run.written.iter().any(|written| Some(written.as_path()) == path);
         let is_running = run.action != "start";
         let (lack_key, lack_list) = (writes(config.tls.key.as_deref()), writes(config.tls.crl.as_deref()));
-        let files = Files {
+        let files = HostDifference {
             is_running,
             is_fresh: !is_running && run.changes.is_empty() && writes(Some(Path::new(CONFIGURATION))),
             differ: if keep_configuration { lack_key } else { run.written.len() > usize::from(lack_list) },
@@ -183,7 +206,7 @@ impl Hosts {
             Some(change) => change.old.as_ref().and_then(Value::as_str).map(PathBuf::from),
             None => config.admin_socket,
         };
-        (Sight::Files(files), socket)
+        (HostObservation::Files(files), socket)
     }
 
     /// Also returns true if `init` is taking the host over, and the bundle would only delete settings there.
@@ -191,17 +214,19 @@ impl Hosts {
         &self,
         host: &BlueprintHost,
         directory: &InitOutputDirectory,
-    ) -> Result<(DryRun, bool), Sight> {
+    ) -> Result<(InstallDryRun, bool), HostObservation> {
         let attempt = async |options: &str| {
-            let call = Call::install(host, &format!("--replace-all {options} --dry-run -o json"));
-            self.ask(&call, directory).await.map(|reply| parse::<DryRun>(&reply)).map_err(Sight::NoLogin)
+            let call = HostCall::install(host, &format!("--replace-all {options} --dry-run -o json"));
+            let output =
+                self.run(&call, None, QUERY_LIMIT, directory).await.map_err(HostObservation::NoLogin)?;
+            Ok(output.json::<InstallDryRun>())
         };
         let failure = match attempt("").await? {
             Ok(run) => return Ok((run, false)),
             Err(failure) => failure,
         };
         if let Ok(run) = attempt("--discard-edits").await? {
-            let is_extra = |change: &Change| {
+            let is_extra = |change: &SettingChange| {
                 change.new.is_none() && run.discarded.iter().any(|edit| edit.key == change.key)
             };
             let was_never_installed = run.written.iter().any(|path| path == Path::new(RECORD));
@@ -209,94 +234,77 @@ impl Hosts {
                 return Ok((run, true));
             }
         }
-        Err(refusal(CliError::new(CliErrorKind::Refused, failure.cause, failure.next)))
+        Err(HostObservation::Refusal(failure))
     }
 
-    async fn daemon(&self, address: Ipv4Addr, directory: &InitOutputDirectory) -> Daemon {
-        let Ok(reply) = self.ask(&Call::new(address, "vipctl status -o json"), directory).await else {
-            return Daemon::Absent;
-        };
-        match parse::<Status>(&reply) {
-            Ok(status) if status.cluster != directory.blueprint().cluster => Daemon::Absent,
-            Ok(Status { owner, members, .. }) if WITH_MAJORITY.contains(&reply.code) => {
-                Daemon::Sees(View { via: address, owner, members })
+    async fn daemon(&self, address: Ipv4Addr, directory: &InitOutputDirectory) -> DaemonAnswer {
+        let Ok(host) = self.host(address) else { return DaemonAnswer::Absent };
+        match host.status().await {
+            Ok(Ok(status)) if status.cluster != directory.blueprint().cluster => DaemonAnswer::Absent,
+            Ok(Ok(status)) if status.has_majority => DaemonAnswer::Sees(ClusterView { via: address, status }),
+            Ok(Ok(status)) if status.members.iter().any(|member| member.is_voter()) => {
+                DaemonAnswer::NoMajority
             }
-            Ok(status) if status.members.iter().any(|member| member.voter) => Daemon::NoMajority,
-            Err(failure) if failure.kind != "no-quorum" => Daemon::Absent,
-            Ok(_) | Err(_) => Daemon::Alone,
+            Ok(Ok(_)) => DaemonAnswer::Alone,
+            Ok(Err(error)) if error.kind == CliErrorKind::NoQuorum => DaemonAnswer::Alone,
+            Ok(Err(_)) | Err(_) => DaemonAnswer::Absent,
         }
     }
 
-    /// Runs a command that changes nothing. So it is safe to repeat after a lost connection.
-    async fn ask(&self, call: &Call, directory: &InitOutputDirectory) -> Result<SshCommandResult, SshError> {
-        let (remote, words) = (self.remote(call.address)?, self.words(call));
-        let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
-        match remote.run(&words, &input).await {
-            Err(_) => remote.run(&words, &input).await,
-            reply => reply,
-        }
-    }
-
-    pub(super) async fn run(
+    pub(crate) async fn take(
         &self,
-        call: &Call,
+        step: &ApplyStep,
+        call: &HostCall,
         directory: &InitOutputDirectory,
-    ) -> Result<SshCommandResult, SshError> {
-        let input = call.bundle.as_ref().map_or_default(|name| directory.bundle(name));
-        self.remote(call.address)?.run_aloud(&self.words(call), &input).await
+    ) -> Result<CommandOutput, ShellError> {
+        let limit = if matches!(step, ApplyStep::Drain(_)) { DRAIN_LIMIT } else { STEP_LIMIT };
+        self.run(call, (!step.only_waits()).then(|| step.to_string()), limit, directory).await
+    }
+
+    async fn run(
+        &self,
+        call: &HostCall,
+        change: Option<String>,
+        limit: Duration,
+        directory: &InitOutputDirectory,
+    ) -> Result<CommandOutput, ShellError> {
+        let words = self.words(call);
+        let mut command = match change {
+            Some(step) => HostCommand::change(step, words),
+            None => HostCommand::query(words),
+        };
+        command.input = call.bundle.as_ref().map(|name| directory.bundle(name).into());
+        self.host(call.address)?.try_run(&command, limit).await
     }
 
     /// Returns the line that a user would type for `action`.
-    pub(super) fn line(&self, action: &Action, directory: &InitOutputDirectory) -> String {
+    pub(crate) fn line(&self, action: &StepAction, directory: &InitOutputDirectory) -> String {
         match action {
-            Action::Renew(name) => format!("{} --renew {name}", directory.init_command()),
-            Action::Aws(None) => format!("sh {}", directory.word(AWS_SCRIPT)),
-            Action::Aws(Some(option)) => format!("sh {} {option}", directory.word(AWS_SCRIPT)),
-            Action::Ssh(call) => self.line_of(call, directory),
+            StepAction::Renew(name) => format!("{} --renew {name}", directory.init_command()),
+            StepAction::Aws(None) => format!("sh {}", directory.word(AWS_SCRIPT)),
+            StepAction::Aws(Some(option)) => format!("sh {} {option}", directory.word(AWS_SCRIPT)),
+            StepAction::Ssh(call) => self.line_of(call, directory),
         }
     }
 
-    pub(super) fn line_of(&self, call: &Call, directory: &InitOutputDirectory) -> String {
+    pub(crate) fn line_of(&self, call: &HostCall, directory: &InitOutputDirectory) -> String {
         let input =
             call.bundle.as_ref().map(|name| format!(" < {}", directory.word(&format!("{name}.bundle"))));
-        let remote = self.remote(call.address).cloned().unwrap_or_else(|_| SshHost::untried(call.address));
-        remote.line(&self.words(call)) + &input.unwrap_or_default()
+        self.connector.line(&call.address.to_string(), &self.words(call)) + &input.unwrap_or_default()
     }
 
-    fn words(&self, call: &Call) -> Vec<String> {
-        let mut words = call.words.clone();
-        if let Some(endpoint) = self.endpoints.get(&call.address)
-            && call.bundle.is_none()
-            && words.first().is_some_and(|program| program == "vipctl")
-        {
-            words.extend(["--endpoint".to_owned(), endpoint.clone()]);
+    fn words(&self, call: &HostCall) -> Vec<String> {
+        match (call.words.split_first(), self.host(call.address)) {
+            (Some((program, words)), Ok(host)) if program == "vipctl" && call.bundle.is_none() => {
+                host.vipctl(words)
+            }
+            _ => call.words.clone(),
         }
-        words
     }
 
-    fn remote(&self, address: Ipv4Addr) -> Result<&SshHost, SshError> {
+    fn host(&self, address: Ipv4Addr) -> Result<&Host, ShellError> {
         let login =
-            self.logins.get(&address).ok_or_else(|| SshError::Down(format!("{address} is skipped")))?;
-        login.as_ref().map_err(Clone::clone)
+            self.logins.get(&address).ok_or_else(|| ShellError::NoLogin(format!("{address} is skipped")))?;
+        login.as_deref().map_err(Clone::clone)
     }
-}
-
-/// Parses the output of `vipctl -o json`. Without any JSON, sudo has failed or vipctl is missing.
-fn parse<T: DeserializeOwned>(reply: &SshCommandResult) -> Result<T, Failure> {
-    reply.json().ok_or_else(|| {
-        let reported = reply.json::<BTreeMap<String, Failure>>().and_then(|mut page| page.remove("error"));
-        reported.unwrap_or_else(|| Failure {
-            kind: String::new(),
-            cause: format!("sudo vipctl has printed no result: {}", reply.complaint()),
-            next: format!(
-                "install vipd {} or newer there, and allow sudo without a password",
-                ReleaseVersion::PREVIOUS
-            ),
-        })
-    })
-}
-
-/// The advice is the only sign by which `vipctl install` says that the host needs a key.
-fn refusal(error: CliError) -> Sight {
-    Sight::Refusal { needs_key: error.next.contains("--renew"), error }
 }

@@ -2,37 +2,35 @@
 
 use std::net::Ipv4Addr;
 
-use vipctl_common::error::{CliError, CliErrorKind};
-use vipctl_common::remote::{self, SET_SSH, SshError};
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
 use vipctl_common::render::words;
+use vipctl_hosts::shell::ShellError;
+use vipctl_hosts::ssh;
+use vipctl_hosts::status::MemberStatus;
 use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
-use super::hosts::Hosts;
-use super::state::{Cluster, Member, Seen, Sight, Wanted};
-use super::step::{Call, Step};
+use super::hosts::ApplyHosts;
+use super::state::{ClusterObservation, ClusterPhase, HostObservation, WantedCluster};
+use super::step::{ApplyStep, HostCall};
 use crate::certs::files::{CA_KEY, CRL, RECORD};
 use crate::init::added::AwsProvisioningState;
 use crate::init::directory::{APPLY_SCRIPT, InitOutputDirectory};
 
-/// The options of `vipctl install` that its refusals advise. `apply` never passes one on, because each loses something
-/// or concerns one host.
-const INSTALL_OPTIONS: [&str; 3] = ["--discard-edits", "--roll-back", "--haproxy-socket"];
-
 #[derive(Debug)]
-pub(super) enum Obstacle {
-    NoLogin(BlueprintHost, SshError),
+pub(crate) enum ApplyObstacle {
+    NoLogin(BlueprintHost, ShellError),
     Refusal(BlueprintHost, CliError),
     /// The host has a change that this copy of the directory does not know.
     Outdated(BlueprintHost),
     CannotSkip(Name),
     /// `group.toml` has another port for the member, or another name for its address.
-    Renamed(Member),
+    Renamed(MemberStatus),
     /// The directory neither wants the member nor records its leaving.
-    Stranger(Member),
+    Stranger(MemberStatus),
     NobodyStays,
     /// The member's successor has the same name, so the two cannot be members at once.
-    NamesakeRuns(Member),
+    NamesakeRuns(MemberStatus),
     RestartUnsafe {
         host: Name,
         silent: Name,
@@ -46,52 +44,56 @@ pub(super) enum Obstacle {
     /// The member runs with a revoked certificate, and gets no new one in this run.
     LocksOut(Name),
     /// The step has succeeded, but the hosts do not show its result.
-    NoEffect(Step),
+    NoEffect(ApplyStep),
 }
 
-impl Obstacle {
+impl ApplyObstacle {
     /// Returns false if this copy of the directory may be outdated, or if the advice has that command already.
     fn allows_forced_list(&self) -> bool {
         let may_be_outdated = matches!(self, Self::Outdated(_) | Self::Stranger(_) | Self::Refusal(..));
-        let has_command = matches!(self, Self::LocksOut(_) | Self::NoEffect(Step::InstallList(_)));
+        let has_command = matches!(self, Self::LocksOut(_) | Self::NoEffect(ApplyStep::InstallList(_)));
         !may_be_outdated && !has_command
     }
 }
 
-pub(super) struct Advice<'a> {
-    pub wanted: &'a Wanted,
-    pub seen: &'a Seen,
-    pub hosts: &'a Hosts,
+pub(crate) struct ApplyAdvice<'a> {
+    pub wanted: &'a WantedCluster,
+    pub seen: &'a ClusterObservation,
+    pub hosts: &'a ApplyHosts,
     pub directory: &'a InitOutputDirectory,
 }
 
-impl Advice<'_> {
-    pub(super) fn explain(&self, obstacle: &Obstacle) -> CliError {
+impl ApplyAdvice<'_> {
+    pub(crate) fn explain(&self, obstacle: &ApplyObstacle) -> CliError {
         let again = self.again();
         let redo = format!("{} && {again}", self.directory.init_command());
         let pull = format!("get the newest copy of the directory, make your change there, and run {redo}");
         let (cause, mut next) = match obstacle {
-            Obstacle::NoLogin(host, why) => {
+            ApplyObstacle::NoLogin(host, why) => {
                 (format!("{} at {}: {why}", host.name, host.address), self.login(host, why))
             }
-            Obstacle::Refusal(host, error) => {
-                (format!("{}: {error}", host.name), self.refusal(host, &error.next))
+            ApplyObstacle::Refusal(host, error) => {
+                (format!("{}: {error}", host.name), self.refusal(host, &error.next, error.code.as_ref()))
             }
-            Obstacle::Outdated(host) => (
+            ApplyObstacle::Outdated(host) => (
                 format!("{} has a change that this copy of the directory does not know", host.name),
-                self.refusal(host, &format!("{pull}. To go back on purpose, add --roll-back")),
+                self.refusal(
+                    host,
+                    &format!("{pull}. To go back on purpose, add --roll-back"),
+                    Some(&CliErrorCode::OutdatedBundle),
+                ),
             ),
-            Obstacle::CannotSkip(name) => (
+            ApplyObstacle::CannotSkip(name) => (
                 format!(
                     "{name} cannot be skipped, because the hosts that answer have no cluster in which it votes"
                 ),
                 format!("start that host and leave its --skip out, or correct group.toml and run {redo}"),
             ),
-            Obstacle::Renamed(Member { name, peer, .. }) => (
+            ApplyObstacle::Renamed(MemberStatus { name, peer, .. }) => (
                 format!("the cluster knows {peer} as {name}, and neither that name nor the port can change"),
                 format!("write {name} and {peer} into group.toml again, and run {redo}"),
             ),
-            Obstacle::Stranger(Member { name, peer, .. }) => (
+            ApplyObstacle::Stranger(MemberStatus { name, peer, .. }) => (
                 format!(
                     "{name} at {peer} is a member, and this copy of the directory does not know it or its certificate"
                 ),
@@ -100,39 +102,39 @@ impl Advice<'_> {
                     self.order(&format!("member remove {name}"))
                 ),
             ),
-            Obstacle::NobodyStays => (
+            ApplyObstacle::NobodyStays => (
                 "no member stays that could own the VIP while the new hosts join".to_owned(),
                 format!(
                     "keep one running member with HAProxy in group.toml, undrained, until they have joined. Then run {redo}"
                 ),
             ),
-            Obstacle::NamesakeRuns(member @ Member { name, peer, .. }) => (
+            ApplyObstacle::NamesakeRuns(member @ MemberStatus { name, peer, .. }) => (
                 format!("{name} still runs at {peer}, so its successor cannot join under that name"),
                 format!(
                     "give the successor another name in group.toml, so that it is in service first. Or run {} && {} && {again}",
                     self.order(&format!("drain {name} --until-idle")),
-                    self.line(&Call::stop(
+                    self.line(&HostCall::stop(
                         member.socket_address().map_or(Ipv4Addr::UNSPECIFIED, |peer| *peer.ip())
                     ))
                 ),
             ),
-            Obstacle::RestartUnsafe { host, silent } => (
+            ApplyObstacle::RestartUnsafe { host, silent } => (
                 format!(
                     "the change restarts vipd on {host}, which could cost the majority while {silent} does not vote"
                 ),
                 format!("bring {silent} back or replace it, and run {}", self.command(&[])),
             ),
-            Obstacle::StillNeeded { leaver, weak } => (
+            ApplyObstacle::StillNeeded { leaver, weak } => (
                 format!("{leaver} is not given up while {weak} is out of service"),
                 format!("repair {weak} or replace it, and run {}", self.command(&[])),
             ),
-            Obstacle::NoKey(name) => (
+            ApplyObstacle::NoKey(name) => (
                 format!(
                     "{name} lacks its newest key, and this copy of the directory has neither that key nor {CA_KEY}"
                 ),
                 format!("put the CA's key at {}, and run {again}", self.directory.word(CA_KEY)),
             ),
-            Obstacle::LocksOut(name) => (
+            ApplyObstacle::LocksOut(name) => (
                 format!("{name} runs with a revoked certificate, so the revocation list would lock it out"),
                 format!(
                     "run {} once {name} can get a new key. To lock it out now, run {}",
@@ -140,11 +142,11 @@ impl Advice<'_> {
                     self.force_list(self.via())
                 ),
             ),
-            Obstacle::NoEffect(step @ Step::InstallList(_)) => (
+            ApplyObstacle::NoEffect(step @ ApplyStep::InstallList(_)) => (
                 format!("the step \"{step}\" has had no effect"),
                 format!("run {}", self.force_list(self.via())),
             ),
-            Obstacle::NoEffect(step) => (
+            ApplyObstacle::NoEffect(step) => (
                 format!("the step \"{step}\" has had no effect"),
                 format!("heed the warnings above, and run {again}"),
             ),
@@ -152,7 +154,7 @@ impl Advice<'_> {
         if obstacle.allows_forced_list() {
             next += &self.advice_to_force_list();
         }
-        let kind = if matches!(obstacle, Obstacle::CannotSkip(_)) {
+        let kind = if matches!(obstacle, ApplyObstacle::CannotSkip(_)) {
             CliErrorKind::Usage
         } else {
             CliErrorKind::Failed
@@ -161,20 +163,20 @@ impl Advice<'_> {
     }
 
     /// The error for a step that has failed. `line` is its command.
-    pub(super) fn failure(&self, step: &Step, line: &str, why: &str) -> CliError {
+    pub(crate) fn failure(&self, step: &ApplyStep, line: &str, why: &str) -> CliError {
         let again = self.again();
         let mut next = match step {
-            Step::AwaitVote(_) => {
+            ApplyStep::AwaitVote(_) => {
                 format!("start the members that are down, or see RUNBOOK.md, \"No quorum\". Then run {again}")
             }
-            Step::HandOver(_) | Step::Drain(_) | Step::Remove(_) => {
+            ApplyStep::HandOver(_) | ApplyStep::Drain(_) | ApplyStep::Remove(_) => {
                 format!(
                     "correct the cause, and run {again}. If the message advises --force, that is: {line} --force"
                 )
             }
             _ => format!("correct the cause, and run {again}"),
         };
-        if !matches!(step, Step::InstallList(_)) {
+        if !matches!(step, ApplyStep::InstallList(_)) {
             next += &self.advice_to_force_list();
         }
         let cause = format!("the step \"{step}\" has failed: {why}{}", self.not_in_force());
@@ -187,7 +189,7 @@ impl Advice<'_> {
         let lacks_list =
             |host: &&BlueprintHost| seen.files(host).is_some_and(|files| files.lack_list && files.is_running);
         let Some(host) = wanted.hosts.iter().find(lacks_list) else { return String::new() };
-        let user = seen.members().iter().find(|member| member.reachable && wanted.revokes(member));
+        let user = seen.members().iter().find(|member| member.is_reachable() && wanted.revokes(member));
         let price = match user {
             Some(user) => format!(". That locks {} out, which can cost the majority", user.name),
             None if seen.view().is_none() => {
@@ -201,41 +203,40 @@ impl Advice<'_> {
         )
     }
 
-    fn login(&self, host: &BlueprintHost, why: &SshError) -> String {
-        let member = self.seen.member(host).filter(|member| member.voter);
+    fn login(&self, host: &BlueprintHost, why: &ShellError) -> String {
+        let is_silent =
+            self.seen.member(host).is_some_and(|member| member.is_voter() && !member.is_reachable());
         match why {
-            SshError::Lost(_) => format!("run {}", self.again()),
-            _ if member.is_some_and(|member| !member.reachable) => {
+            ShellError::Lost(_) | ShellError::TimedOut(_) => format!("run {}", self.again()),
+            ShellError::NoLogin(_) if is_silent => {
                 format!("if {} is down, run {}", host.name, self.without(host))
             }
-            _ => format!("check that host; {SET_SSH}. Then run {}", self.again()),
+            _ => format!("{}. Then run {}", why.advice(&host.address.to_string()), self.again()),
         }
     }
 
-    /// Adds the whole command to an advice of `vipctl install` that names one of its options.
-    fn refusal(&self, host: &BlueprintHost, next: &str) -> String {
-        let mut words = next.split(' ').map(|word| word.trim_end_matches(['.', ',', ':']));
-        match words.find(|word| INSTALL_OPTIONS.contains(word)) {
-            Some(option) => {
-                let value = if option == "--haproxy-socket" { words.next().unwrap_or_default() } else { "" };
-                let install = self.line(&Call::install(host, &format!("--replace-all {option} {value}")));
-                format!("{next}. The command with {option} is: {install} && {}", self.again())
-            }
-            None if next.contains("--renew") => format!(
-                "put the CA's key at {}, and run {} --renew {} && {}",
+    /// Adds the whole command to an advice of `vipctl install`. `apply` never passes one of these options on, because each loses
+    /// something or concerns one host.
+    fn refusal(&self, host: &BlueprintHost, next: &str, code: Option<&CliErrorCode>) -> String {
+        let again = self.again();
+        let with_option = |option: &str, value: &str| {
+            let install = self.line(&HostCall::install(host, &format!("--replace-all {option} {value}")));
+            format!("{next}. The command with {option} is: {install} && {again}")
+        };
+        match code {
+            Some(CliErrorCode::HasEdits) => with_option("--discard-edits", ""),
+            Some(CliErrorCode::OutdatedBundle) => with_option("--roll-back", ""),
+            Some(CliErrorCode::NeedsSocket(path)) => with_option("--haproxy-socket", path),
+            Some(CliErrorCode::NeedsKey) => format!(
+                "put the CA's key at {}, and run {} --renew {} && {again}",
                 self.directory.word(CA_KEY),
                 self.directory.init_command(),
-                host.name,
-                self.again()
+                host.name
             ),
             None if self.seen.member(host).is_some() => {
-                format!(
-                    "{next}. Then run {}. To go on without that host, run {}",
-                    self.again(),
-                    self.without(host)
-                )
+                format!("{next}. Then run {again}. To go on without that host, run {}", self.without(host))
             }
-            None => format!("{next}. Then run {}", self.again()),
+            None => format!("{next}. Then run {again}"),
         }
     }
 
@@ -252,7 +253,10 @@ impl Advice<'_> {
             }
         };
         name("whatever is due on", &|host| {
-            matches!(seen.hosts.get(&host.name), Some(Sight::NoLogin(_) | Sight::Refusal { .. }))
+            matches!(
+                seen.hosts.get(&host.name),
+                Some(HostObservation::NoLogin(_) | HostObservation::Refusal(_))
+            )
         });
         name("the change on", &|host| {
             seen.files(host).is_some_and(|files| files.differ || !files.is_running)
@@ -264,7 +268,7 @@ impl Advice<'_> {
             seen.files(host).is_some_and(|files| files.lack_list && !files.is_fresh)
         });
         name("the membership of", &|host| {
-            seen.view().is_some() && !seen.member(host).is_some_and(|member| member.voter)
+            seen.view().is_some() && !seen.member(host).is_some_and(|member| member.is_voter())
         });
         let leavers = seen.members().iter().filter(|member| !wanted.has_name(&member.name));
         let recorded = leavers.filter(|member| wanted.departure_of(member).is_some());
@@ -273,30 +277,30 @@ impl Advice<'_> {
         let mut text =
             if parts.is_empty() { String::new() } else { format!(". Not in force: {}", parts.join("; ")) };
         for member in seen.members() {
-            text.extend(member.lack().map(|why| format!(". {} is not in service: {why}", member.name)));
+            text.extend(
+                member.why_not_in_service().map(|why| format!(". {} is not in service: {why}", member.name)),
+            );
         }
-        if matches!(seen.cluster, Cluster::NoMajority) {
+        if matches!(seen.cluster, ClusterPhase::NoMajority) {
             text += ". The cluster has no majority";
         }
         text
     }
 
     /// What the operator should know at the end of any run. A host that was installed has printed its own warnings.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let Self { wanted, seen, .. } = self;
         let mut warnings = Vec::new();
         for host in &wanted.hosts {
             let name = &host.name;
             let Some(files) = seen.files(host) else { continue };
-            if !seen
-                .done
-                .iter()
-                .any(|step| matches!(step, Step::Install(one) | Step::InstallList(one) if one == host))
-            {
+            if !seen.done.iter().any(
+                |step| matches!(step, ApplyStep::Install(one) | ApplyStep::InstallList(one) if one == host),
+            ) {
                 warnings.extend(files.warnings.iter().map(|warning| format!("{name}: {warning}")));
             }
             if files.keep_configuration {
-                let list = self.line(&Call::install(host, "--replace-all --dry-run"));
+                let list = self.line(&HostCall::install(host, "--replace-all --dry-run"));
                 warnings.push(format!(
                     "{name} keeps settings that group.toml lacks. Add those that this lists: {list}"
                 ));
@@ -308,14 +312,15 @@ impl Advice<'_> {
                 ));
             }
         }
+        warnings.extend(seen.view().and_then(|view| view.status.advice_to_rebalance()));
         for former in self.hosts.unreached_formers() {
-            let stop = self.line(&Call::stop(former.address));
+            let stop = self.line(&HostCall::stop(former.address));
             warnings.push(format!(
                 "the former host of {} does not answer. Terminate it, or run {stop}",
                 former.name
             ));
         }
-        if seen.done.iter().any(|step| matches!(step, Step::Renew(_))) {
+        if seen.done.iter().any(|step| matches!(step, ApplyStep::Renew(_))) {
             warnings
                 .push(format!("a new key is recorded in {}: commit that file", self.directory.word(RECORD)));
         }
@@ -323,7 +328,7 @@ impl Advice<'_> {
     }
 
     /// The last line of a run that has met no obstacle.
-    pub(super) fn conclusion(&self, is_dry_run: bool) -> String {
+    pub(crate) fn conclusion(&self, is_dry_run: bool) -> String {
         let skipped = words(&self.wanted.skipped);
         match (is_dry_run, skipped.is_empty()) {
             (true, _) if self.seen.done.is_empty() => "# No step is needed.\n".to_owned(),
@@ -346,20 +351,20 @@ impl Advice<'_> {
 
     fn force_list(&self, address: Ipv4Addr) -> String {
         let path = self.directory.path_of_list_at(address);
-        let copy = self.line(&Call::new(address, &format!("tee {path}")));
-        let reload = self.line(&Call::new(address, "systemctl reload vipd"));
+        let copy = self.line(&HostCall::new(address, &format!("tee {path}")));
+        let reload = self.line(&HostCall::new(address, "systemctl reload vipd"));
         format!("{copy} < {} && {reload} && {}", self.directory.word(CRL), self.again())
     }
 
     fn order(&self, words: &str) -> String {
-        self.line(&Call::new(self.via(), &format!("vipctl {words}")))
+        self.line(&HostCall::new(self.via(), &format!("vipctl {words}")))
     }
 
     fn via(&self) -> Ipv4Addr {
         self.seen.view().map_or(Ipv4Addr::UNSPECIFIED, |view| view.via)
     }
 
-    fn line(&self, call: &Call) -> String {
+    fn line(&self, call: &HostCall) -> String {
         self.hosts.line_of(call, self.directory)
     }
 
@@ -373,15 +378,15 @@ impl Advice<'_> {
 
     fn command(&self, skipped: &[Name]) -> String {
         let options = String::from_iter(skipped.iter().map(|name| format!(" --skip {name}")));
-        remote::with_variable(&format!("sh {}{options}", self.directory.word(APPLY_SCRIPT)))
+        ssh::with_variable(&format!("sh {}{options}", self.directory.word(APPLY_SCRIPT)))
     }
 }
 
 /// Returns a warning for each member that leaves with a certificate that the directory does not revoke. `init` revokes only
 /// the certificates that its copy of the directory knows, whereas the cluster knows which one the host has used.
-pub(super) fn keys_that_stay_valid(wanted: &Wanted, seen: &Seen) -> Vec<String> {
+pub(crate) fn keys_that_stay_valid(wanted: &WantedCluster, seen: &ClusterObservation) -> Vec<String> {
     let mut warnings = Vec::new();
-    for member @ Member { name, peer, certificate_serial: serial, .. } in seen.members() {
+    for member @ MemberStatus { name, peer, certificate_serial: serial, .. } in seen.members() {
         let stays = wanted.hosts.iter().any(|host| member.is(&host.name, host.address));
         if !stays && wanted.departure_of(member).is_some() && !serial.is_empty() && !wanted.revokes(member) {
             warnings.push(format!(

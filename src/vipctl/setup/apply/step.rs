@@ -3,10 +3,11 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use vipctl_hosts::status::MemberStatus;
 use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
-use super::state::{Member, Seen, Wanted};
+use super::state::{ClusterObservation, WantedCluster};
 use crate::init::departures::HostDeparture;
 
 /// How long a member may take to get into service. HAProxy's first checks of slow servers take the longest.
@@ -16,7 +17,7 @@ const SERVICE_WAIT: &str = "2m";
 const VOTE_WAIT: &str = "30s";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(crate) enum ApplyStep {
     Renew(Name),
     Prepare,
     Install(BlueprintHost),
@@ -36,42 +37,42 @@ pub(super) enum Step {
     Prune,
 }
 
-pub(super) enum Action {
+pub(crate) enum StepAction {
     Renew(Name),
     /// `aws.sh`, with this option.
     Aws(Option<&'static str>),
-    Ssh(Call),
+    Ssh(HostCall),
 }
 
 /// A command on a host.
-pub(super) struct Call {
+pub(crate) struct HostCall {
     pub address: Ipv4Addr,
     pub words: Vec<String>,
     /// The member whose bundle is the standard input.
     pub bundle: Option<Name>,
 }
 
-impl Call {
+impl HostCall {
     /// No word of `line` may contain a space. Names and addresses have none.
-    pub(super) fn new(address: Ipv4Addr, line: &str) -> Self {
+    pub(crate) fn new(address: Ipv4Addr, line: &str) -> Self {
         Self { address, words: line.split_whitespace().map(str::to_owned).collect(), bundle: None }
     }
 
-    pub(super) fn install(host: &BlueprintHost, options: &str) -> Self {
+    pub(crate) fn install(host: &BlueprintHost, options: &str) -> Self {
         Self {
             bundle: Some(host.name.clone()),
             ..Self::new(host.address, &format!("vipctl install {options} -"))
         }
     }
 
-    pub(super) fn stop(address: Ipv4Addr) -> Self {
+    pub(crate) fn stop(address: Ipv4Addr) -> Self {
         Self::new(address, "systemctl disable --now vipd")
     }
 }
 
-impl Step {
+impl ApplyStep {
     /// How often one run may take this step. A second attempt is needed if a member has not heard the news yet.
-    pub(super) fn attempts(&self) -> usize {
+    pub(crate) fn attempts(&self) -> usize {
         match self {
             Self::Await(_) | Self::AwaitVote(_) => 5,
             Self::Install(_) | Self::InstallList(_) | Self::HandOver(_) => 3,
@@ -79,37 +80,53 @@ impl Step {
         }
     }
 
-    /// Returns true if an installation also waits: before a restart for all votes, and afterwards until the member is in
-    /// service. A list must not wait for a member that was out of service before.
-    pub(super) fn waits(&self, seen: &Seen) -> bool {
+    /// Returns the host whose files or bundle the step changes.
+    pub(crate) fn changed_host(&self) -> Option<&Name> {
         match self {
-            Self::Install(host) => seen.member(host).is_some_and(Member::votes),
-            Self::InstallList(host) => seen.member(host).is_some_and(Member::is_in_service),
+            Self::Install(host) | Self::InstallList(host) => Some(&host.name),
+            Self::Renew(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns true for a step that mostly waits. A later run need not wait for its end.
+    pub(crate) fn only_waits(&self) -> bool {
+        matches!(self, Self::Await(_) | Self::AwaitVote(_) | Self::Drain(_))
+    }
+
+    /// Returns true if an installation also waits: before a restart until that is safe, and afterwards until the member is in
+    /// service. A list must not wait for a member that was out of service before.
+    pub(crate) fn waits(&self, seen: &ClusterObservation) -> bool {
+        match self {
+            Self::Install(host) => seen.member(host).is_some_and(MemberStatus::votes),
+            Self::InstallList(host) => seen.member(host).is_some_and(MemberStatus::is_in_service),
             _ => false,
         }
     }
 
-    pub(super) fn action(&self, wanted: &Wanted, seen: &Seen) -> Action {
+    pub(crate) fn action(&self, wanted: &WantedCluster, seen: &ClusterObservation) -> StepAction {
         let via = seen.view().map_or(Ipv4Addr::UNSPECIFIED, |view| view.via);
-        let order = |words: String| Call::new(via, &format!("vipctl {words}"));
+        let order = |words: String| HostCall::new(via, &format!("vipctl {words}"));
         let newcomer = |host: &BlueprintHost| {
             let role = if host.is_witness { "--witness" } else { "" };
             format!("{} --peer {}:{} {role}", host.name, host.address, wanted.peer_port)
         };
-        Action::Ssh(match self {
-            Self::Renew(name) => return Action::Renew(name.clone()),
-            Self::Prepare => return Action::Aws(None),
-            Self::Prune => return Action::Aws(Some("--prune")),
+        StepAction::Ssh(match self {
+            Self::Renew(name) => return StepAction::Renew(name.clone()),
+            Self::Prepare => return StepAction::Aws(None),
+            Self::Prune => return StepAction::Aws(Some("--prune")),
             Self::Install(host) | Self::InstallList(host) => {
                 let keeps = seen.files(host).is_some_and(|files| files.keep_configuration);
                 let replace = if keeps { "--replace" } else { "--replace-all" };
                 let wait = if self.waits(seen) { format!("--wait {SERVICE_WAIT}") } else { String::new() };
-                Call::install(host, &format!("{replace} {wait}"))
+                HostCall::install(host, &format!("{replace} {wait}"))
             }
             Self::AwaitVote(host) => {
-                Call::new(host.address, &format!("vipctl in-service --votes --wait {VOTE_WAIT}"))
+                HostCall::new(host.address, &format!("vipctl in-service --votes --wait {VOTE_WAIT}"))
             }
-            Self::Await(host) => Call::new(host.address, &format!("vipctl in-service --wait {SERVICE_WAIT}")),
+            Self::Await(host) => {
+                HostCall::new(host.address, &format!("vipctl in-service --wait {SERVICE_WAIT}"))
+            }
             Self::HandOver(name) => order(format!("transfer-leader --to {name}")),
             Self::Add(host) => order(format!("member add {}", newcomer(host))),
             Self::Promote(name) => order(format!("member promote {name}")),
@@ -117,12 +134,12 @@ impl Step {
             Self::Drain(name) => order(format!("drain {name} --until-idle")),
             Self::Undrain(name) => order(format!("undrain {name}")),
             Self::Remove(name) => order(format!("member remove {name}")),
-            Self::Stop(former) => Call::stop(former.address),
+            Self::Stop(former) => HostCall::stop(former.address),
         })
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for ApplyStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Renew(name) => write!(f, "issue a key for {name}, because this copy lacks the newest one"),

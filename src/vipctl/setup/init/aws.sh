@@ -158,7 +158,7 @@ done
 for host in $witnesses; do
     found=$(interface "$host")
     if [ "$found" = None ]; then
-        echo "$host is outside $vpc: open TCP $peer_port there yourself, for $hosts"
+        echo "warning: $host is outside $vpc: open TCP $peer_port there yourself, for $hosts"
         outside="$outside $host/32"
     else
         set -- $found
@@ -259,7 +259,7 @@ if [ -n "$prunes" ] && [ -n "$has_tag" ]; then
     while read -r kind table vip; do
         if [ "$kind" = route ] && is_among "$vip" $vips && ! is_among "$table" $tables; then
             need "route $table $vip"
-            echo "kept route $table $vip: delete it yourself if the table is not meant to have the tag"
+            echo "warning: kept route $table $vip: delete it yourself if the table is not meant to have the tag"
         fi
     done <"$dir/aws.added"
 fi

@@ -11,7 +11,7 @@ use nix::unistd::Group;
 use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
-use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
 use vipd_api::advice::CANNOT_START;
 use vipd_config::HealthConfig;
 use vipd_config::bundle::{BlueprintHost, InstallBundle};
@@ -161,7 +161,9 @@ pub(super) async fn haproxy_socket(named: Option<&str>) -> Result<String, CliErr
         "add this line to the section global of haproxy.cfg, reload or start HAProxy{naming}: stats socket {path} group \
          haproxy mode 660 level user"
     );
-    Err(CliError::new(CliErrorKind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next))
+    let error =
+        CliError::new(CliErrorKind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next);
+    Err(CliError { code: named.map(|_| CliErrorCode::NeedsSocket(path.to_string())), ..error })
 }
 
 /// Returns a path in `dir` for a new socket. An existing socket will not do, because it keeps its mode and its group
@@ -270,7 +272,7 @@ fn systemctl(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Runs `command`, and returns its standard output or an error message.
-fn output_of(command: &mut Command) -> Result<String, String> {
+pub(crate) fn output_of(command: &mut Command) -> Result<String, String> {
     let words: Vec<&OsStr> = [command.get_program()].into_iter().chain(command.get_args()).collect();
     let line = words.join(OsStr::new(" "));
     let failed = |why: &str| format!("{} failed: {}", line.display(), why.trim());

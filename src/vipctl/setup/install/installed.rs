@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
 use vipd_config::bundle::{InstallBundle, SIGNATURE};
 use vipd_config::{ActiveConfig, Config, ConfigDocument, ConfigKeyChange};
 
@@ -123,7 +123,8 @@ impl InstalledConfig {
             CliErrorKind::Refused,
             cause,
             format!("{next}, or add --discard-edits. Nothing was changed"),
-        ))
+        )
+        .with_code(CliErrorCode::HasEdits))
     }
 
     /// Whether applying `wanted` needs a restart instead of a reload. `wanted` is also compared with the unedited

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
 use vipd_config::bundle::InstallBundle;
 use vipd_config::{Config, key_exposure};
 use vipd_runtime::clock::wall;
@@ -60,7 +60,7 @@ pub(super) fn needs_new(bundle: &InstallBundle, cause: String) -> CliError {
         "put ca.key into the cluster's directory, run vipctl init --renew {} there, and then apply.sh",
         bundle.member
     );
-    CliError::new(CliErrorKind::Refused, cause, next)
+    CliError::new(CliErrorKind::Refused, cause, next).with_code(CliErrorCode::NeedsKey)
 }
 
 /// A bundle keeps its key from one run of `init` to the next, so an outdated copy of the directory has a key that a

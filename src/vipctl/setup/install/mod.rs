@@ -26,6 +26,7 @@ use vipd_net::survey::HostNetworkSnapshot;
 use vipd_transport::tls::{TlsCredentials, TlsFilePaths, describe};
 
 use self::changes::FileChange;
+pub(crate) use self::host::output_of;
 pub(crate) use self::installed::{CONFIGURATION, RECORD};
 use self::installed::{InstalledConfig, SOCKET_KEY};
 use self::revocations::RevocationListUpdate;
@@ -68,7 +69,7 @@ pub struct InstallArguments {
     /// Check everything and show what would change, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Wait this long for all members to vote before a restart, and for this one to be in service afterwards: 30s, 2m
+    /// Wait this long until a restart keeps the majority, and for this member to be in service afterwards: 30s, 2m
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     wait: Option<Duration>,
     /// HAProxy's runtime socket [default: as before, or found in HAProxy's configuration]
@@ -147,7 +148,7 @@ pub async fn run(arguments: &InstallArguments, output: OutputFormat) -> Result<E
     page.written = plan.files.iter().chain(&revision).map(|change| change.path.clone()).collect();
     if !arguments.dry_run {
         if let (Some(running), Some(limit), "restart") = (&running, arguments.wait, verb) {
-            running.wait_for_all_votes(limit).await?;
+            running.wait_until_restart_is_safe(&bundle.member, limit).await?;
         }
         changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(unit))?;
         // The revision comes last. After an interruption, it shows `apply` that vipd may not have loaded the other files.

@@ -1,6 +1,6 @@
 //! Keeps a bundle from an outdated copy of the cluster's directory from undoing a later rollout.
 
-use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
 use vipd_config::ConfigKeyChange;
 use vipd_config::bundle::InstallBundle;
 
@@ -23,7 +23,7 @@ pub(super) fn refuse_outdated(bundle: &InstallBundle, changes: &[ConfigKeyChange
         ),
         "get the newest copy of the cluster's directory, make your change there, and run vipctl init again. To go back on \
          purpose, add --roll-back. Nothing was changed",
-    ))
+    ).with_code(CliErrorCode::OutdatedBundle))
 }
 
 /// Returns the change that records the bundle's revision. A later revision stays, unless `is_forced` is set.

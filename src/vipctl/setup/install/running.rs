@@ -7,8 +7,11 @@ use vipctl_admin_client::gate::{self, InServiceQuery};
 use vipctl_admin_client::{GlobalArguments, VipctlAdminClient};
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_hosts::rules::voter_missed_by_restart;
+use vipctl_hosts::status::ClusterStatus;
 use vipd_api::proto::Status;
 use vipd_config::Config;
+use vipd_model::Name;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,10 +47,13 @@ impl RunningDaemon {
         &self.status
     }
 
-    /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
-    pub(super) async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), CliError> {
-        let question = InServiceQuery { all: true, votes: true };
-        wait(&self.client, question, limit, Duration::ZERO).await.map_err(|error| {
+    /// Waits until a restart of this member keeps the majority. Fails if that takes longer than `limit`.
+    pub(super) async fn wait_until_restart_is_safe(
+        &self,
+        me: &Name,
+        limit: Duration,
+    ) -> Result<(), CliError> {
+        wait(limit, Duration::ZERO, async || self.check_restart(me).await).await.map_err(|error| {
             let cause =
                 format!("a restart could cost the cluster its majority, so nothing was changed: {error}");
             CliError::new(
@@ -57,29 +63,41 @@ impl RunningDaemon {
             )
         })
     }
+
+    async fn check_restart(&self, me: &Name) -> Result<(), CliError> {
+        let deadline = self.client.deadline();
+        let status = self.client.connect_to_first(deadline).await?.status(deadline).await?;
+        let status = ClusterStatus::of_message(&status, status.has_quorum())?;
+        let cause = match voter_missed_by_restart(&status.members, me) {
+            _ if !status.has_majority => "it has none at the moment".to_owned(),
+            Some(missed) => format!("{missed} does not vote"),
+            None => return Ok(()),
+        };
+        Err(CliError::new(CliErrorKind::Refused, cause, ""))
+    }
 }
 
 pub(super) async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), CliError> {
-    wait(&client(config)?, InServiceQuery::default(), limit, PROOF_PERIOD).await.map_err(|error| {
+    let client = client(config)?;
+    let is_in_service = async || gate::ask(&client, InServiceQuery::default()).await.map(drop);
+    wait(limit, PROOF_PERIOD, is_in_service).await.map_err(|error| {
         let cause = format!("{} is installed, but {error}", config.member);
         CliError::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")
     })
 }
 
-/// Polls until the in-service check has passed continuously for `period`. Failed checks are retried until `limit` has
-/// elapsed.
+/// Polls until `check` has passed continuously for `period`. Failed checks are retried until `limit` has elapsed.
 async fn wait(
-    client: &VipctlAdminClient,
-    question: InServiceQuery,
     limit: Duration,
     period: Duration,
+    check: impl AsyncFn() -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let deadline = Instant::now() + limit;
     let mut since = None;
     loop {
-        match gate::ask(client, question).await {
-            Ok(_) if since.get_or_insert_with(Instant::now).elapsed() >= period => return Ok(()),
-            Ok(_) => {}
+        match check().await {
+            Ok(()) if since.get_or_insert_with(Instant::now).elapsed() >= period => return Ok(()),
+            Ok(()) => {}
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(_) => since = None,
         }

@@ -1,11 +1,12 @@
 //! Catches the signals that would terminate a command in the middle of its work, such as a drill while a member is drained.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use vipctl_common::error::{CliError, CliErrorKind};
+
+use crate::error::{CliError, CliErrorKind};
 
 /// The signal handlers. A signal that arrives outside [`InterruptSignals::unless_received`] stays pending,
 /// and cancels the next call.
-pub(crate) struct InterruptSignals {
+pub struct InterruptSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
@@ -14,7 +15,7 @@ pub(crate) struct InterruptSignals {
 
 impl InterruptSignals {
     /// `interrupted` is the error that a signal causes.
-    pub(crate) fn catch(interrupted: CliError) -> Result<Self, CliError> {
+    pub fn catch(interrupted: CliError) -> Result<Self, CliError> {
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
@@ -23,7 +24,7 @@ impl InterruptSignals {
         })
     }
 
-    pub(crate) async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CliError> {
+    pub async fn unless_received<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CliError> {
         tokio::select! {
             // Ctrl-C terminates the child processes too. Report the signal, and not their failure.
             biased;

@@ -1,7 +1,11 @@
-//! Plays random changes, faults, interruptions and clones against a model, and checks every step that `plan::next` chooses.
-//! A failure names its seed, and prints that seed's story.
+//! The property tests of `apply` and `rollout`. A failure names its seed, and prints that seed's story.
+//!
+//! This file plays random changes, faults, interruptions and clones against a model, and checks every step that `plan::next`
+//! chooses. `overlapping_runs.rs` lets several runs of both commands loose on the same model.
 
+mod host_model;
 mod model;
+mod overlapping_runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -12,10 +16,10 @@ use vipd_model::Name;
 use vipd_testkit::random::Random;
 
 use self::model::{Copy, Machine, Settings, World};
-use super::obstacle::Obstacle;
-use super::state::Cluster;
-use super::step::Step;
-use super::{forecast, plan};
+use crate::apply::obstacle::ApplyObstacle;
+use crate::apply::state::ClusterPhase;
+use crate::apply::step::ApplyStep;
+use crate::apply::{forecast, plan};
 use crate::init::added::AwsProvisioningState;
 
 const SEEDS: u64 = 400;
@@ -26,7 +30,7 @@ const STEPS_MAX: usize = 100;
 
 enum End {
     InForce,
-    Stopped(Obstacle),
+    Stopped(ApplyObstacle),
     Failed,
     Interrupted,
 }
@@ -40,7 +44,7 @@ struct Story {
     /// The revision that has removed each running member.
     removals: BTreeMap<Ipv4Addr, u32>,
     launched: u8,
-    steps: Vec<Step>,
+    steps: Vec<ApplyStep>,
     log: Vec<String>,
 }
 
@@ -172,13 +176,13 @@ impl Story {
         while done.len() < limit {
             let seen = self.world.look(copy, skipped, &done);
             // Nothing tells this from a first set-up: each host of the cluster is stopped, or unknown to this copy.
-            let is_hidden = matches!(seen.cluster, Cluster::Unformed) && !self.world.nodes.is_empty();
+            let is_hidden = matches!(seen.cluster, ClusterPhase::Unformed) && !self.world.nodes.is_empty();
             if is_hidden
                 && copy.hosts.iter().all(|host| {
                     self.world.machines.get(&host.address).is_none_or(|machine| !machine.has_data)
                 })
             {
-                return End::Stopped(Obstacle::NobodyStays);
+                return End::Stopped(ApplyObstacle::NobodyStays);
             }
             let step = match plan::next(&copy.wanted(skipped), &seen) {
                 Ok(Some(step)) => step,
@@ -206,17 +210,19 @@ impl Story {
         End::Interrupted
     }
 
-    fn assert_allowed(&mut self, step: &Step, copy: &Copy, skipped: &[Name]) {
+    fn assert_allowed(&mut self, step: &ApplyStep, copy: &Copy, skipped: &[Name]) {
         let world = &self.world;
         match step {
-            Step::Install(host) if world.answers(host) => {
+            ApplyStep::Install(host) if world.answers(host) => {
                 let others =
                     copy.hosts.iter().filter(|other| *other != host && !skipped.contains(&other.name));
                 let others = Vec::from_iter(others.filter_map(|other| world.daemon(other.address)));
                 let is_owner = world.owner.as_ref() == Some(host);
                 assert!(
-                    !is_owner || others.iter().all(|own| own.settings == copy.settings),
-                    "the owner is not the last"
+                    !is_owner
+                        || !world.is_in_service(host)
+                        || others.iter().all(|own| own.settings == copy.settings),
+                    "an owner in service is not the last"
                 );
                 let is_known_wrong = copy.settings.are_wrong
                     && others.iter().any(|own| Some(&own.revision) == copy.revisions.last());
@@ -225,7 +231,7 @@ impl Story {
                     "a wrong setting reaches a second member"
                 );
             }
-            Step::InstallList(_) => {
+            ApplyStep::InstallList(_) => {
                 let mut running = world.nodes.iter().filter(|node| world.answers(&node.host));
                 let is_revoked = |host: &BlueprintHost| {
                     copy.revoked.contains(&world.daemon(host.address).unwrap().certificate)
@@ -235,7 +241,7 @@ impl Story {
                     "the list comes before the last new key"
                 );
             }
-            Step::Drain(name) | Step::Remove(name) => {
+            ApplyStep::Drain(name) | ApplyStep::Remove(name) => {
                 let node = world.nodes.iter().find(|node| node.host.name == *name).unwrap();
                 let host = &node.host;
                 assert!(
@@ -248,13 +254,13 @@ impl Story {
                         "a healthy host is given up"
                     );
                     assert!(
-                        node.is_drained || matches!(step, Step::Drain(_)),
+                        node.is_drained || matches!(step, ApplyStep::Drain(_)),
                         "a member leaves without a drain"
                     );
                     self.removals.insert(host.address, *copy.revisions.last().unwrap());
                 }
             }
-            Step::Add(host) if let Some(revision) = self.removals.get(&host.address) => {
+            ApplyStep::Add(host) if let Some(revision) = self.removals.get(&host.address) => {
                 assert!(copy.revisions.contains(revision), "an outdated copy undoes a removal");
             }
             _ => {}
@@ -345,7 +351,9 @@ fn every_run_is_safe_and_exit_code_0_is_true() {
             End::InForce => finished += 1,
             // These ask the operator to change `group.toml`, or to stop a host.
             End::Stopped(
-                Obstacle::NamesakeRuns(_) | Obstacle::NobodyStays | Obstacle::RestartUnsafe { .. },
+                ApplyObstacle::NamesakeRuns(_)
+                | ApplyObstacle::NobodyStays
+                | ApplyObstacle::RestartUnsafe { .. },
             ) => {}
             End::Stopped(obstacle) => panic!("the change cannot be finished: {obstacle:?}"),
             End::Failed | End::Interrupted => panic!("the last step fails without a fault"),
@@ -363,10 +371,11 @@ fn every_run_is_safe_and_exit_code_0_is_true() {
 /// A new owner after a drain changes only the order.
 #[test]
 fn a_dry_run_foresees_the_changes_of_the_real_run() {
-    let changes = |steps: &[Step]| {
-        let is_change =
-            |step: &&Step| !matches!(step, Step::Await(_) | Step::AwaitVote(_) | Step::InstallList(_));
-        BTreeSet::from_iter(steps.iter().filter(is_change).map(Step::to_string))
+    let changes = |steps: &[ApplyStep]| {
+        let is_change = |step: &&ApplyStep| {
+            !matches!(step, ApplyStep::Await(_) | ApplyStep::AwaitVote(_) | ApplyStep::InstallList(_))
+        };
+        BTreeSet::from_iter(steps.iter().filter(is_change).map(ApplyStep::to_string))
     };
     for seed in 1..=SEEDS / 4 {
         let mut story = Story::new(seed);
@@ -397,7 +406,7 @@ fn a_member_that_the_directory_does_not_know_stops_the_run() {
     story.copy.init(hosts, Settings::default(), &mut story.world);
     // AWS is prepared, and the new host is installed and added.
     story.apply_newest(&[], 3);
-    assert!(matches!(story.apply(&mut outdated, &[], STEPS_MAX), End::Stopped(Obstacle::Stranger(_))));
+    assert!(matches!(story.apply(&mut outdated, &[], STEPS_MAX), End::Stopped(ApplyObstacle::Stranger(_))));
 }
 
 /// The hosts get the revision of a change that concerns only AWS, although none of their settings changes.
@@ -408,5 +417,5 @@ fn an_outdated_copy_leaves_aws_alone() {
     let mut outdated = story.copy.clone();
     story.copy.revisions.push(story.world.tick());
     story.apply_newest(&[], STEPS_MAX);
-    assert!(matches!(story.apply(&mut outdated, &[], STEPS_MAX), End::Stopped(Obstacle::Outdated(_))));
+    assert!(matches!(story.apply(&mut outdated, &[], STEPS_MAX), End::Stopped(ApplyObstacle::Outdated(_))));
 }

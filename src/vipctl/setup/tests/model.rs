@@ -3,26 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use vipctl_common::error::{CliError, CliErrorKind};
-use vipctl_common::remote::SshError;
+use vipctl_common::error::{CliError, CliErrorCode, CliErrorKind};
+use vipctl_hosts::shell::ShellError;
+use vipctl_hosts::status::{ClusterStatus, MemberStanding, MemberStatus};
 use vipd_config::bundle::BlueprintHost;
 use vipd_model::Name;
 
-use crate::apply::state::{Cluster, Files, Member, Seen, Sight, View, Wanted};
-use crate::apply::step::Step;
+use crate::apply::state::{
+    ClusterObservation, ClusterPhase, ClusterView, HostDifference, HostObservation, WantedCluster,
+};
+use crate::apply::step::ApplyStep;
 use crate::init::added::AwsProvisioningState;
 use crate::init::departures::HostDeparture;
 use crate::init::directory::NewestCertificate;
 
 /// A certificate is its serial number, which also tells its age.
-pub(super) type Serial = u32;
+pub(crate) type Serial = u32;
+
+pub(crate) fn cluster_name() -> Name {
+    "edge".parse().unwrap()
+}
 
 fn text(serial: Serial) -> String {
     format!("{serial:06}")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     pub reloaded: u32,
     pub restarted: u32,
     /// A member with these settings is out of service.
@@ -31,7 +38,7 @@ pub(super) struct Settings {
 
 /// One copy of the directory.
 #[derive(Clone)]
-pub(super) struct Copy {
+pub(crate) struct Copy {
     pub hosts: Vec<BlueprintHost>,
     pub settings: Settings,
     pub revisions: Vec<u32>,
@@ -46,7 +53,7 @@ pub(super) struct Copy {
 }
 
 impl Copy {
-    pub(super) fn serials(&self, name: &Name) -> Vec<Serial> {
+    pub(crate) fn serials(&self, name: &Name) -> Vec<Serial> {
         self.certificates.iter().filter(|(holder, _)| holder == name).map(|(_, serial)| *serial).collect()
     }
 
@@ -54,13 +61,13 @@ impl Copy {
         self.serials(name).pop().filter(|serial| self.keys.contains(serial))
     }
 
-    pub(super) fn issue(&mut self, name: &Name, serial: Serial) {
+    pub(crate) fn issue(&mut self, name: &Name, serial: Serial) {
         self.certificates.push((name.clone(), serial));
         self.keys.insert(serial);
     }
 
     /// Does what `vipctl init` does.
-    pub(super) fn init(&mut self, hosts: Vec<BlueprintHost>, settings: Settings, world: &mut World) {
+    pub(crate) fn init(&mut self, hosts: Vec<BlueprintHost>, settings: Settings, world: &mut World) {
         for old in self.hosts.clone().into_iter().filter(|old| !hosts.contains(old)) {
             let serials = self.serials(&old.name);
             self.revoked.extend(&serials);
@@ -83,13 +90,14 @@ impl Copy {
         (self.hosts, self.settings) = (hosts, settings);
     }
 
-    pub(super) fn wanted(&self, skipped: &[Name]) -> Wanted {
+    pub(crate) fn wanted(&self, skipped: &[Name]) -> WantedCluster {
         let names = || self.hosts.iter().map(|host| host.name.clone());
         let newest = |name: Name| {
             let mut replaces = Vec::from_iter(self.serials(&name).into_iter().map(text));
             (name, NewestCertificate { from: replaces.pop().unwrap(), replaces })
         };
-        Wanted {
+        WantedCluster {
+            cluster: cluster_name(),
             hosts: self.hosts.clone(),
             peer_port: 7400,
             departures: self.departures.clone(),
@@ -104,7 +112,7 @@ impl Copy {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Installed {
+pub(crate) struct Installed {
     pub members: Vec<BlueprintHost>,
     pub settings: Settings,
     pub revision: u32,
@@ -113,7 +121,7 @@ pub(super) struct Installed {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     pub is_down: bool,
     /// Its HAProxy lacks a declared port.
     pub cannot_serve: bool,
@@ -125,7 +133,7 @@ pub(super) struct Machine {
 }
 
 #[derive(Clone)]
-pub(super) struct Node {
+pub(crate) struct Node {
     pub host: BlueprintHost,
     pub votes: bool,
     pub is_drained: bool,
@@ -134,7 +142,7 @@ pub(super) struct Node {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct World {
+pub(crate) struct World {
     /// A terminated instance has no entry.
     pub machines: BTreeMap<Ipv4Addr, Machine>,
     pub nodes: Vec<Node>,
@@ -145,17 +153,17 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn tick(&mut self) -> u32 {
+    pub(crate) fn tick(&mut self) -> u32 {
         self.clock += 1;
         self.clock
     }
 
-    pub(super) fn machine(&mut self, address: Ipv4Addr) -> &mut Machine {
+    pub(crate) fn machine(&mut self, address: Ipv4Addr) -> &mut Machine {
         self.machines.get_mut(&address).unwrap()
     }
 
     /// Returns the files of the vipd that runs at `address`.
-    pub(super) fn daemon(&self, address: Ipv4Addr) -> Option<&Installed> {
+    pub(crate) fn daemon(&self, address: Ipv4Addr) -> Option<&Installed> {
         self.machines
             .get(&address)
             .filter(|machine| machine.is_running && !machine.is_down)?
@@ -167,24 +175,24 @@ impl World {
         self.daemon(host.address).is_some_and(|files| !self.revoked.contains(&files.certificate))
     }
 
-    pub(super) fn answers(&self, host: &BlueprintHost) -> bool {
+    pub(crate) fn answers(&self, host: &BlueprintHost) -> bool {
         self.node(host).is_some() && self.is_admitted(host) && self.machines[&host.address].has_data
     }
 
-    pub(super) fn node(&self, host: &BlueprintHost) -> Option<&Node> {
+    pub(crate) fn node(&self, host: &BlueprintHost) -> Option<&Node> {
         self.nodes.iter().find(|node| node.host == *host)
     }
 
-    pub(super) fn named(&mut self, name: &Name) -> &mut Node {
+    pub(crate) fn named(&mut self, name: &Name) -> &mut Node {
         self.nodes.iter_mut().find(|node| node.host.name == *name).unwrap()
     }
 
-    pub(super) fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         let voters = Vec::from_iter(self.nodes.iter().filter(|node| node.votes));
         2 * voters.iter().filter(|node| self.answers(&node.host)).count() > voters.len()
     }
 
-    pub(super) fn is_in_service(&self, host: &BlueprintHost) -> bool {
+    pub(crate) fn is_in_service(&self, host: &BlueprintHost) -> bool {
         self.answers(host)
             && self.node(host).unwrap().votes
             && !self.machines[&host.address].cannot_serve
@@ -199,7 +207,7 @@ impl World {
     }
 
     /// Forms the cluster if every host of one list runs. That takes longer than a look.
-    pub(super) fn form(&mut self) {
+    pub(crate) fn form(&mut self) {
         let lists = self.machines.keys().filter_map(|address| Some(self.daemon(*address)?.members.clone()));
         let is_complete = |list: &Vec<BlueprintHost>| {
             list.iter().all(|host| self.daemon(host.address).is_some_and(|own| own.members == *list))
@@ -217,7 +225,7 @@ impl World {
     }
 
     /// Does what the members do at once: elect an owner, admit a rebuilt host and report.
-    fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let may_own = |host: &BlueprintHost| {
             self.answers(host) && self.node(host).is_some_and(|node| node.votes && !node.is_drained)
         };
@@ -261,18 +269,22 @@ impl World {
         Ok(new)
     }
 
-    fn sight(&self, host: &BlueprintHost, copy: &Copy) -> Sight {
+    fn sight(&self, host: &BlueprintHost, copy: &Copy) -> HostObservation {
         let Some(machine) = self.machines.get(&host.address).filter(|machine| !machine.is_down) else {
-            return Sight::NoLogin(SshError::Down(String::new()));
+            return HostObservation::NoLogin(ShellError::NoLogin(String::new()));
         };
         let new = match self.dry_run(host, copy) {
             Ok(new) => new,
             Err(needs_key) => {
-                return Sight::Refusal { error: CliError::new(CliErrorKind::Refused, "", ""), needs_key };
+                let code = needs_key.then_some(CliErrorCode::NeedsKey);
+                return HostObservation::Refusal(CliError {
+                    code,
+                    ..CliError::new(CliErrorKind::Refused, "", "")
+                });
             }
         };
         let old = machine.installed.as_ref();
-        Sight::Files(Files {
+        HostObservation::Files(HostDifference {
             is_running: machine.is_running,
             is_fresh: old.is_none(),
             differ: old.is_none_or(|old| Installed { list: new.list.clone(), ..old.clone() } != new),
@@ -280,11 +292,11 @@ impl World {
             lack_list: old.is_none_or(|old| old.list != new.list),
             need_restart: machine.is_running && old.unwrap().settings.restarted != new.settings.restarted,
             are_newer: !copy.revisions.contains(&new.revision),
-            ..Files::default()
+            ..HostDifference::default()
         })
     }
 
-    pub(super) fn look(&self, copy: &Copy, skipped: &[Name], done: &[Step]) -> Seen {
+    pub(crate) fn look(&self, copy: &Copy, skipped: &[Name], done: &[ApplyStep]) -> ClusterObservation {
         let present = Vec::from_iter(copy.hosts.iter().filter(|host| !skipped.contains(&host.name)));
         let is_former = |left: &&HostDeparture| {
             copy.has_former_needs && copy.hosts.iter().all(|host| host.address != left.address)
@@ -302,46 +314,48 @@ impl World {
             self.nodes.iter().any(|node| node.host.address == **address && self.answers(&node.host))
         };
         let cluster = match asked.iter().find(answers) {
-            Some(via) if self.has_majority() => Cluster::Running(View {
+            Some(via) if self.has_majority() => ClusterPhase::Running(ClusterView {
                 via: *via,
-                owner: self.owner.as_ref().map(|owner| owner.name.clone()),
-                members: self.nodes.iter().map(|node| self.report(node)).collect(),
+                status: ClusterStatus {
+                    has_majority: true,
+                    owner: self.owner.as_ref().map(|owner| owner.name.clone()),
+                    members: self.nodes.iter().map(|node| self.report(node)).collect(),
+                    ..ClusterStatus::silent(cluster_name(), [])
+                },
             }),
             _ if asked
                 .iter()
                 .any(|address| self.daemon(*address).is_some() && self.machines[address].has_data) =>
             {
-                Cluster::NoMajority
+                ClusterPhase::NoMajority
             }
-            _ => Cluster::Unformed,
+            _ => ClusterPhase::Unformed,
         };
         let hosts = present.iter().map(|host| (host.name.clone(), self.sight(host, copy))).collect();
-        Seen { aws: copy.aws, hosts, cluster, formers, done: done.to_vec() }
+        ClusterObservation { aws: copy.aws, hosts, cluster, formers, done: done.to_vec() }
     }
 
-    fn report(&self, node: &Node) -> Member {
-        Member {
-            name: node.host.name.clone(),
-            peer: format!("{}:7400", node.host.address),
-            voter: node.votes,
-            witness: false,
+    pub(crate) fn report(&self, node: &Node) -> MemberStatus {
+        let why = if self.is_in_service(&node.host) { "" } else { "it is unhealthy" };
+        MemberStatus {
+            standing: MemberStanding {
+                reachable: self.answers(&node.host),
+                voter: node.votes,
+                quarantined: false,
+                not_in_service: Some(why.to_owned()),
+            },
             drained: node.is_drained,
-            reachable: self.answers(&node.host),
-            not_in_service: Some(
-                if self.is_in_service(&node.host) { "" } else { "it is unhealthy" }.to_owned(),
-            ),
             certificate_serial: text(node.certificate),
             certificate_from: Some(text(node.certificate)),
-            config_refused: String::new(),
-            restart_for: Vec::new(),
+            ..MemberStatus::silent(node.host.name.clone(), format!("{}:7400", node.host.address), false)
         }
     }
 
     /// Returns true if the step's command succeeds.
-    pub(super) fn take(&mut self, step: &Step, waits: bool, copy: &mut Copy) -> bool {
+    pub(crate) fn take(&mut self, step: &ApplyStep, waits: bool, copy: &mut Copy) -> bool {
         match step {
-            Step::Renew(name) => copy.issue(name, self.tick()),
-            Step::Prepare => {
+            ApplyStep::Renew(name) => copy.issue(name, self.tick()),
+            ApplyStep::Prepare => {
                 for host in &copy.hosts {
                     self.machines.entry(host.address).and_modify(|machine| machine.is_prepared = true);
                 }
@@ -351,18 +365,18 @@ impl World {
                     AwsProvisioningState::Exact
                 };
             }
-            Step::Prune => (copy.aws, copy.has_former_needs) = (AwsProvisioningState::Exact, false),
-            Step::Install(host) | Step::InstallList(host) => {
+            ApplyStep::Prune => (copy.aws, copy.has_former_needs) = (AwsProvisioningState::Exact, false),
+            ApplyStep::Install(host) | ApplyStep::InstallList(host) => {
                 self.install(host, copy);
                 return !waits || self.is_in_service(host);
             }
-            Step::AwaitVote(host) => {
+            ApplyStep::AwaitVote(host) => {
                 self.form();
                 return self.has_majority() && self.answers(host);
             }
-            Step::Await(host) => return self.is_in_service(host),
-            Step::HandOver(name) => self.owner = Some(self.named(name).host.clone()),
-            Step::Add(host) | Step::Replace(host) => {
+            ApplyStep::Await(host) => return self.is_in_service(host),
+            ApplyStep::HandOver(name) => self.owner = Some(self.named(name).host.clone()),
+            ApplyStep::Add(host) | ApplyStep::Replace(host) => {
                 let is_taken =
                     self.nodes.iter().any(|node| node.host.name == host.name && self.answers(&node.host));
                 if is_taken || !self.takes_log(host) {
@@ -371,11 +385,11 @@ impl World {
                 let old = self.nodes.extract_if(.., |node| node.host.name == host.name).next();
                 self.admit(host.clone(), old.is_some_and(|old| old.votes));
             }
-            Step::Promote(name) => self.named(name).votes = true,
-            Step::Drain(name) => self.named(name).is_drained = true,
-            Step::Undrain(name) => self.named(name).is_drained = false,
-            Step::Remove(name) => self.nodes.retain(|node| node.host.name != *name),
-            Step::Stop(former) => self.machine(former.address).is_running = false,
+            ApplyStep::Promote(name) => self.named(name).votes = true,
+            ApplyStep::Drain(name) => self.named(name).is_drained = true,
+            ApplyStep::Undrain(name) => self.named(name).is_drained = false,
+            ApplyStep::Remove(name) => self.nodes.retain(|node| node.host.name != *name),
+            ApplyStep::Stop(former) => self.machine(former.address).is_running = false,
         }
         self.settle();
         true

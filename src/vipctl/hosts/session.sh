@@ -1,0 +1,122 @@
+# shellcheck shell=sh disable=SC2154,SC2174 # ssh.rs sets $mark. Only the last directory needs the mode.
+# The host's end of a login. A root shell reads this text from its standard input, and then one request after the other. It
+# needs no program of vipd, so it also works on a host whose package is old or broken.
+#
+# Every line of the protocol begins with $mark, which tells it from a greeting, and from a command's output.
+
+# A terminal would echo the input, which may be a key.
+[ ! -t 0 ] || exit 3
+
+# Without secure_path, sudo keeps the PATH of the user, in which dpkg misses its helpers.
+export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
+
+# /run is in memory, so a full disk stops no run, and no key reaches the disk.
+state=${VIPCTL_ROOT:-}/run/vipctl
+# This directory has what must outlast a reboot.
+saved=${VIPCTL_ROOT:-}/var/lib/vipctl
+mkdir -p "$state" && session=$(mktemp -d "$state/session.XXXXXX") || exit 1
+pulse=''
+trap 'rm -rf "$session"; [ -z "$pulse" ] || kill -KILL "$pulse"' EXIT
+trap 'exit 1' HUP INT PIPE TERM
+
+# The pulse lets vipctl tell a long command from a dead connection.
+start_pulse() {
+    while sleep 5 >/dev/null 2>&1 && kill -0 $$ && echo "$mark alive"; do :; done </dev/null &
+    pulse=$!
+}
+
+stop_pulse() {
+    kill -KILL "$pulse"
+    wait "$pulse"
+    pulse=''
+} 2>/dev/null
+
+# receive SIZE: saves the next SIZE bytes as the input of later commands.
+receive() {
+    echo "$mark send"
+    start_pulse
+    # After a failure the shell has to exit, or it would run the rest of the bytes.
+    head -c "$1" >"$session/input" && [ "$(wc -c <"$session/input")" -eq "$1" ] || exit 1
+    stop_pulse
+    echo "$mark received"
+}
+
+# respond INPUT ERRORS COMMAND...: runs COMMAND, and sends its output and its exit code. The output goes to files first, so that
+# a lost connection does not interrupt the command.
+respond() {
+    input=$1 errors=$2
+    shift 2
+    rm -f "$session/output" "$session/errors" "$session/refusal"
+    start_pulse
+    if [ "$errors" = aloud ]; then
+        ("$@") <"$input" >"$session/output"
+    else
+        ("$@") <"$input" >"$session/output" 2>"$session/errors"
+    fi
+    code=$?
+    stop_pulse
+    for part in output errors refusal; do
+        printf '\n%s %s\n' "$mark" $part
+        [ ! -s "$session/$part" ] || cat "$session/$part"
+    done
+    printf '\n%s exit %s\n' "$mark" $code
+}
+
+# Sets $latest and $latest_name to the id and the description of the latest run that has begun here.
+read_latest_run() {
+    latest=0 latest_name=''
+    for file in "$saved/run" "$state/run"; do
+        [ ! -s "$file" ] || read -r latest latest_name <"$file"
+    done
+}
+
+refuse() {
+    printf '%s %s' "$1" "$latest_name" >"$session/refusal"
+    exit 1
+}
+
+# as_run ID NAME COMMAND...: runs COMMAND unless a later run has begun.
+as_run() {
+    read_latest_run
+    [ "$latest" -le "$1" ] || refuse later
+    shift 2
+    "$@"
+}
+
+# change ID NAME STEP COMMAND...: the same, but no other run can begin until COMMAND has ended.
+change() {
+    as_run "$1" "$2" true
+    exec 9>"$state/lock"
+    flock -w 60 9 || refuse busy
+    as_run "$1" "$2" true
+    if [ "$latest" != "$1" ]; then
+        printf '%s %s\n' "$1" "$2" >"$session/run" && mv "$session/run" "$state/run" || exit 1
+        mkdir -p -m 755 "$saved" && cp "$state/run" "$saved/run"
+    fi
+    [ -z "$3" ] || logger -t vipctl -- "$2: $3" 2>/dev/null
+    shift 3
+    # A daemon that COMMAND starts must not inherit the lock. This shell keeps it, so it must not exec COMMAND either.
+    ("$@") 9>&-
+    exit $?
+}
+
+describe() {
+    read_latest_run
+    echo "run=$latest"
+    printf 'run_name=%s\n' "$latest_name"
+    flock -n -s "$state/lock" true || echo busy=yes
+    echo "boot=$(cat "${VIPCTL_ROOT:-}/proc/sys/kernel/random/boot_id")"
+    [ ! -e "$saved/drained" ] || echo "drained_at=$(cat "$saved/drained")"
+    # While a program such as unattended-upgrades delays a shutdown, only logind knows of it.
+    if [ "$(systemctl is-system-running)" = stopping ] || busctl --auto-start=no get-property org.freedesktop.login1 \
+        /org/freedesktop/login1 org.freedesktop.login1.Manager PreparingForShutdown | grep -q true; then
+        echo shutdown=begun
+    elif [ -e "${VIPCTL_ROOT:-}/run/systemd/shutdown/scheduled" ]; then
+        echo shutdown=scheduled
+    fi
+}
+
+mark_drain() { date -u +%FT%T.%3NZ >"$saved/drained"; }
+unmark_drain() { rm -f "$saved/drained"; }
+
+printf '\n%s ready\n' "$mark"

@@ -1,7 +1,8 @@
-//! The warnings about the members' `haproxy.cfg`. No decision reads them.
+//! What the members report of HAProxy's files, and the warnings about them.
 
 use crate::problem::{NameList, ProblemKind, per_member};
-use crate::proto::{Member, Problem};
+use crate::proto::{HaproxyCfg, HaproxyRollout, Member, Problem};
+use vipd_model::{MAIN_FILE, RolloutPosition};
 
 /// What follows if HAProxy does not run its files, and the remedy.
 pub const MAY_NOT_START: &str = "if HAProxy has refused the file in a reload, it will not start again";
@@ -17,7 +18,24 @@ fn changed(path: &str) -> String {
     format!("{} has changed since its process started", if path.is_empty() { "a file" } else { path })
 }
 
+impl HaproxyCfg {
+    pub fn rollout_position(&self) -> Option<RolloutPosition> {
+        let HaproxyRollout { number, undone, has_further_files, written_at, .. } = *self.rollout.as_ref()?;
+        Some(RolloutPosition {
+            number,
+            undone,
+            has_further_files,
+            written_at,
+            checksum: self.checksum.clone(),
+        })
+    }
+}
+
 impl Member {
+    pub fn rollout_position(&self) -> Option<RolloutPosition> {
+        self.haproxy_cfg.as_ref()?.rollout_position()
+    }
+
     /// Returns `None` if the member does not know its files, is a witness, or has not reported.
     pub fn haproxy_checksum(&self) -> Option<&str> {
         let checksum = self.haproxy_cfg.as_ref()?.checksum.as_str();
@@ -27,8 +45,45 @@ impl Member {
 
 pub fn problems(members: &[Member]) -> Vec<Problem> {
     let mut all = per_member(members, unloaded);
-    all.extend(odd_one_out(members));
+    let missed = per_member(members, |member, who| outdated(member, who, members));
+    // A missed rollout explains the difference.
+    all.extend(odd_one_out(members).filter(|_| missed.is_empty()));
+    all.extend(missed);
     all
+}
+
+/// Returns the rollout that `member` has missed, as another member reports it.
+pub fn missed_rollout<'a>(member: &Member, members: &'a [Member]) -> Option<&'a HaproxyRollout> {
+    let positions: Vec<RolloutPosition> = members.iter().filter_map(Member::rollout_position).collect();
+    let newest = member.rollout_position()?.behind(positions.iter())?;
+    let ahead = members.iter().find(|other| other.rollout_position().as_ref() == Some(newest))?;
+    ahead.haproxy_cfg.as_ref()?.rollout.as_ref()
+}
+
+fn outdated(member: &Member, who: &NameList, members: &[Member]) -> Option<Problem> {
+    let missed = missed_rollout(member, members).filter(|_| member.reachable)?;
+    let own = member.rollout_position()?.number;
+    let cure = format!("vipctl rollout haproxy {}", cure_arguments(own, missed).join(" "));
+    let summary = format!(
+        "a rollout of HAProxy's files has not reached {who}, so clients go to other members if they can"
+    );
+    Some(Problem::new(ProblemKind::HaproxyOutdated, summary).with_remedy(&cure))
+}
+
+/// Returns the arguments that take a member from the rollout `own` to `missed`. That run names any file that it still lacks.
+fn cure_arguments(own: u64, missed: &HaproxyRollout) -> Vec<String> {
+    if own > missed.number {
+        return vec!["--undo".to_owned()];
+    }
+    let mut arguments = Vec::new();
+    for file in missed.files.iter().filter(|file| file.changed_in > own) {
+        match file.name.as_str() {
+            MAIN_FILE => arguments.insert(0, MAIN_FILE.to_owned()),
+            path if path.starts_with('/') => arguments.push(format!("--with FILE={path}")),
+            name => arguments.push(format!("--with {name}")),
+        }
+    }
+    if arguments.is_empty() { vec![MAIN_FILE.to_owned()] } else { arguments }
 }
 
 fn unloaded(member: &Member, who: &NameList) -> Option<Problem> {
@@ -67,7 +122,7 @@ fn odd_one_out(members: &[Member]) -> Option<Problem> {
 mod tests {
     use super::*;
     use crate::problem::ProblemSeverity;
-    use crate::proto::HaproxyCfg;
+    use crate::proto::RolledOutFile;
 
     /// Each letter is a member's checksum. `w` is a witness, `?` does not know its files, and `o` has not reported.
     fn members(letters: &str) -> Vec<Member> {
@@ -98,6 +153,27 @@ mod tests {
         {
             assert_eq!(problems(&members(letters)), [], "{letters}");
         }
+    }
+
+    #[test]
+    fn an_outdated_member_is_named_with_the_files_that_it_lacks() {
+        let cure = |rollouts: [(u64, u64); 3]| {
+            let mut members = members("AAB");
+            for (member, (number, undone)) in members.iter_mut().zip(rollouts) {
+                let files = [("office.lst", 7), ("haproxy.cfg", 6), ("shop.pem", 5)]
+                    .map(|(name, changed_in)| RolledOutFile { name: name.to_owned(), changed_in });
+                member.haproxy_cfg.as_mut().unwrap().rollout =
+                    Some(HaproxyRollout { number, undone, files: files.into(), ..HaproxyRollout::default() });
+            }
+            let [problem] = &problems(&members)[..] else { panic!("not one problem") };
+            assert_eq!(
+                (problem.kind(), &problem.members[..]),
+                (ProblemKind::HaproxyOutdated, &["2".to_owned()][..])
+            );
+            problem.remedy.clone()
+        };
+        assert_eq!(cure([(7, 0), (7, 0), (5, 0)]), "vipctl rollout haproxy haproxy.cfg --with office.lst");
+        assert_eq!(cure([(7, 8), (7, 8), (8, 0)]), "vipctl rollout haproxy --undo");
     }
 
     #[test]

@@ -78,6 +78,7 @@ words! {
         NoticesUnread,
         HaproxyCfgUnloaded,
         HaproxyCfgDiffers,
+        HaproxyOutdated,
         #[default] Other
     }
 }
@@ -128,7 +129,8 @@ impl ProblemKind {
             | Self::NoMetrics
             | Self::NoticesUnread
             | Self::HaproxyCfgUnloaded
-            | Self::HaproxyCfgDiffers => ProblemSeverity::Warning,
+            | Self::HaproxyCfgDiffers
+            | Self::HaproxyOutdated => ProblemSeverity::Warning,
             _ => ProblemSeverity::Error,
         }
     }

@@ -46,8 +46,15 @@ const ANSWER: NestedMessageFields = NestedMessageFields(&[
     (24, FLAT),
     (40, NestedMessageFields(&[(1, MEMBER), (4, FLAT)])),
 ]);
-const MEMBER: NestedMessageFields =
-    NestedMessageFields(&[(80, FLAT), (160, FLAT), (165, FLAT), (166, FLAT), (168, FLAT)]);
+const MEMBER: NestedMessageFields = NestedMessageFields(&[
+    (80, FLAT),
+    (160, FLAT),
+    (165, FLAT),
+    (166, FLAT),
+    (168, FLAT),
+    (190, HAPROXY_CFG),
+]);
+const HAPROXY_CFG: NestedMessageFields = NestedMessageFields(&[(4, FLAT)]);
 const FLAT: NestedMessageFields = NestedMessageFields(&[]);
 
 /// Subtracts the number of fields in a message from the budget `left`. Returns false if the budget is exceeded.

@@ -20,6 +20,10 @@ impl FilesystemRoot {
         Self(path.into())
     }
 
+    pub fn join(&self, path: &Path) -> PathBuf {
+        self.0.join(path)
+    }
+
     pub fn open(&self, path: &str) -> io::Result<File> {
         File::open(self.0.join(path))
     }

@@ -90,7 +90,7 @@ fn meaning(kind: ProblemKind) -> (FindingScope, &'static str, FindingLevel, &'st
         | ProblemKind::HaproxyDelays | ProblemKind::BackupsOnly => (Members, "haproxy", Warn, AFFECTS_CLIENTS),
         ProblemKind::PortUnbound | ProblemKind::BackendUnchecked => (Members, "declared", Warn, AFFECTS_CLIENTS),
         ProblemKind::HaproxyCfgUnloaded => (UnexaminedMembers, "haproxy-files", Warn, "clients get the old configuration there"),
-        ProblemKind::HaproxyCfgDiffers => (Members, "haproxy-checksum", Warn, "a host that has missed a file passes every health check"),
+        ProblemKind::HaproxyCfgDiffers | ProblemKind::HaproxyOutdated => (Members, "haproxy-checksum", Warn, "a host that has missed a file passes every health check"),
         ProblemKind::PortClosed => (Members, "service-ports", Warn, AFFECTS_CLIENTS),
         ProblemKind::CannotAnswer | ProblemKind::ProbesFail | ProblemKind::PermissionDenied | ProblemKind::Disk | ProblemKind::CertificateExpires
         | ProblemKind::NoMetrics | ProblemKind::NoticesUnread => (UnexaminedMembers, "status", Warn, AFFECTS_FAILOVER),

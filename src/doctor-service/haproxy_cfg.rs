@@ -2,6 +2,7 @@
 //!
 //! The gate, `doctor` and `status` share one inspection, and each of them updates the report. So they do not contradict each other.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,17 @@ use super::Doctor;
 use vipd_api::haproxy_cfg::not_loaded;
 use vipd_api::proto;
 use vipd_doctor_checks::haproxy::{self, CfgLoadState, HaproxyCfgInspection};
+use vipd_haproxy_cfg::rollout_summary::RolloutSummary;
 use vipd_health::HaproxyUptimeError;
-use vipd_model::{millis, truncate};
+use vipd_model::{MAIN_FILE, millis, truncate};
 use vipd_node::rpc::admin_handler::HaproxyFilesError;
 use vipd_runtime::{send_if_changed, until};
 
 /// How often the files' times are checked while HAProxy's process stays the same. Only a changed file is read again.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How many of the rollouts' files a report names.
+const REPORTED_FILES_MAX: usize = 8;
 
 impl Doctor {
     pub async fn watch_haproxy_cfg(self: Arc<Self>) {
@@ -35,16 +40,25 @@ impl Doctor {
             Some(socket) => Some(vipd_health::start_time(socket).await),
             None => None,
         };
-        let inspect = move || haproxy::inspect(&root, &config.health, started.and_then(Result::ok));
+        let inspect = move || {
+            (
+                haproxy::inspect(&root, &config.health, started.and_then(Result::ok)),
+                RolloutSummary::read(&root),
+            )
+        };
         // The task fails only while the process exits.
-        let Ok(inspection) = tokio::task::spawn_blocking(inspect).await else {
+        let Ok((inspection, rollout)) = tokio::task::spawn_blocking(inspect).await else {
             return (CfgLoadState::NoProcess, Some(HaproxyUptimeError::NoResponse));
         };
-        send_if_changed(&self.haproxy_cfg, Some(self.report(&inspection)));
+        send_if_changed(&self.haproxy_cfg, Some(self.report(&inspection, rollout)));
         (inspection.loaded, started.and_then(Result::err))
     }
 
-    fn report(&self, inspection: &HaproxyCfgInspection) -> proto::HaproxyCfg {
+    fn report(
+        &self,
+        inspection: &HaproxyCfgInspection,
+        rollout: Option<RolloutSummary>,
+    ) -> proto::HaproxyCfg {
         let (loaded, changed) = match &inspection.loaded {
             CfgLoadState::Yes => (Some(true), String::new()),
             CfgLoadState::No(path) => (Some(false), truncate(path)),
@@ -55,6 +69,7 @@ impl Doctor {
             checksum: keyed.map_or_default(|(digest, id)| digest.checksum(*id)),
             loaded,
             changed,
+            rollout: rollout.map(rollout_report),
         }
     }
 
@@ -86,5 +101,20 @@ impl Doctor {
         let root = self.root.clone();
         let detection = tokio::task::spawn_blocking(move || haproxy::detection_time(&root, &config.health));
         Ok(proto::HaproxyFiles { problem, detection_ms: millis(detection.await.unwrap_or(Duration::MAX)) })
+    }
+}
+
+fn rollout_report(mut summary: RolloutSummary) -> proto::HaproxyRollout {
+    summary.files.sort_by_key(|file| (Reverse(file.changed_in), file.name != MAIN_FILE));
+    let latest = summary.files.iter().take(REPORTED_FILES_MAX);
+    proto::HaproxyRollout {
+        number: summary.number,
+        undone: summary.undone,
+        written_at: summary.written_at,
+        has_further_files: summary.files.iter().any(|file| file.name != MAIN_FILE),
+        files: latest
+            .map(|file| proto::RolledOutFile { name: truncate(&file.name), changed_in: file.changed_in })
+            .collect(),
+        operator: truncate(&summary.operator),
     }
 }

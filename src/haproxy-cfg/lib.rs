@@ -20,6 +20,7 @@ mod model;
 mod parser;
 pub mod process;
 mod response;
+pub mod rollout_summary;
 mod rules;
 mod section;
 mod server;

@@ -172,6 +172,8 @@ mutants! {
     CheckInterval,
     /// A required backend that runs on backup servers alone is no drawback.
     OnBackups,
+    /// A missed rollout of HAProxy's files is no drawback.
+    Outdated,
     /// An Elastic IP leaves the member that the previous owner's move has just reached, if that member's vipd is away.
     KeepInherited,
 }

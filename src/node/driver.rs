@@ -273,7 +273,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         let present = inputs.present_addresses.borrow_and_update().clone();
         self.step(Event::Addresses(present));
         self.refresh_published_state();
-        let mut updates = inputs.updates(&self.adapters.consensus);
+        let mut updates = inputs.updates(&self.adapters.consensus, self.adapters.haproxy_cfg.clone());
         let mut wake = self.engine.next_wakeup(clock::now());
         loop {
             self.adapters.loop_counter.increment();
@@ -394,6 +394,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 Event::Health(*checkup)
             }
             DriverInputUpdate::Probes(view) => Event::PortsProbed(view),
+            DriverInputUpdate::Rollout(position) => Event::Rollout(position),
             DriverInputUpdate::Stop(scope) => scope.map_or(Event::Tick, |scope| self.on_stop(scope)),
             DriverInputUpdate::Reports(reports) => {
                 choices::log_new(&self.wire_reports, &reports);

@@ -56,6 +56,7 @@ pub fn has_urgent_change(old: &proto::Member, new: &proto::Member) -> bool {
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
         || (&old.backends, &old.blockers) != (&new.backends, &new.blockers)
         || !has_same_parts(old, new)
+        || old.rollout_position() != new.rollout_position()
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
         || (&old.revocation_digest, &old.certificate_serial)
@@ -199,6 +200,7 @@ fn read(wire: &proto::Member, at: Time, is_reachable: bool) -> MemberReport {
         other_backends_down: backends.others_down.into_iter().collect(),
         has_server: backends.has_server,
         declared: read_declared(wire),
+        rollout: wire.rollout_position(),
         fails_clients: requests.failing_backends > 0
             || wire.blockers.iter().any(|blocker| blocker.elastic_ips),
 

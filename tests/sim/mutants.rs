@@ -161,7 +161,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::AwaitOwner
         | Mutant::AwaitAssignee
         | Mutant::AwaitClosedPorts
-        | Mutant::OnBackups => {
+        | Mutant::OnBackups
+        | Mutant::Outdated => {
             unreachable!("{mutant:?} has a cell in `routine_case`")
         }
         Mutant::OwnerKeepsLimit => {
@@ -239,6 +240,7 @@ fn routine_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
             "restarts: single routing / HAProxy crashes on az-a / az-a restarts a vipd that does not come back"
         }
         Mutant::OnBackups => "backups: single routing / drain and undrain az-a / az-b runs on backup servers",
+        Mutant::Outdated => "outdated: single routing / drain and undrain az-a / az-b has missed a rollout",
         _ => return None,
     });
     Some((Plan { story: Storyline::HarmlessRoutine(cell), ..cell.plan() }, &[NO_HARM]))

@@ -1000,6 +1000,20 @@ tests:
               summary: 'Most requests to a frontend on az-a get a 5xx or no response'
               description: 'Try a request from a client. vipctl status names the frontend and the counts.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem'
+  - name: 'a member has missed a rollout'
+    interval: 1m
+    input_series:
+      - {series: 'vipd_haproxy_outdated{job="vipd-edge",instance="az-a"}', values: '0 1x20'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: VipdHaproxyOutdated}
+      - eval_time: 17m
+        alertname: VipdHaproxyOutdated
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: "az-a has missed a rollout of HAProxy's files"
+              description: 'Clients go there only if no other member can serve them. vipctl status names the command that cures it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem'
   - name: 'EC2 fails az-a from 60 s to 180 s, and az-b for two requests'
     interval: 10s
     input_series:

@@ -181,6 +181,14 @@ groups:
           summary: "Most requests to a frontend on {{ $labels.instance }} get a 5xx or no response"
           description: "Try a request from a client. vipctl status names the frontend and the counts."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
+      - alert: VipdHaproxyOutdated
+        expr: vipd_haproxy_outdated == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has missed a rollout of HAProxy's files"
+          description: "Clients go there only if no other member can serve them. vipctl status names the command that cures it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#haproxy-has-a-problem"
       - alert: VipdMoveResetsConnections
         expr: max by (job, member) (vipd_move_resets_connections) == 1
         for: 15m

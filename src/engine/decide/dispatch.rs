@@ -39,6 +39,7 @@ impl Engine {
                 self.health_summary = checkup;
             }
             Event::Disk(disk) => self.disk = disk,
+            Event::Rollout(position) => self.rollout = position,
             Event::Addresses(present) => {
                 self.addresses.on_present(present, &self.address_inputs(now), &self.settings, out)
             }

@@ -15,7 +15,8 @@ use vipd_model::route::{
     CloudError, CloudErrorExplanation, ObservedRoutes, RouteSwap, SubnetZones, SwapOutcome,
 };
 use vipd_model::{
-    DiskMeasurements, Epoch, HealthSummary, HostNotice, Incarnation, Name, Term, Time, Vip, WallMs,
+    DiskMeasurements, Epoch, HealthSummary, HostNotice, Incarnation, Name, RolloutPosition, Term, Time, Vip,
+    WallMs,
 };
 
 /// An input of `Engine::step`.
@@ -42,6 +43,8 @@ pub enum Event {
     Health(HealthSummary),
     /// The newest measurement of this member's disk.
     Disk(DiskMeasurements),
+    /// How far this member has followed the rollouts of HAProxy's files.
+    Rollout(Option<RolloutPosition>),
     /// The VIPs that are on the interface.
     Addresses(BTreeSet<Vip>),
     /// An attempt to add an address, remove it or limit its lifetime has finished. `error` is set if the kernel

@@ -138,8 +138,8 @@ use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{
-    DeclaredService, DiskMeasurements, Epoch, Health, HealthSummary, IneligibilityReason, Name, RoutingMode,
-    Term, Time, Vip,
+    DeclaredService, DiskMeasurements, Epoch, Health, HealthSummary, IneligibilityReason, Name,
+    RolloutPosition, RoutingMode, Term, Time, Vip,
 };
 
 /// Makes the decisions of one member.
@@ -167,6 +167,7 @@ pub struct Engine {
     contacts: PeerConnectivityTracker,
     port_reachability: LocalPortReachability,
     disk: DiskMeasurements,
+    rollout: Option<RolloutPosition>,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
     eni_problem: Option<CloudErrorExplanation>,
     /// The error message if the interface configured for the VIP does not exist on this host.
@@ -238,6 +239,7 @@ impl Engine {
             contacts: PeerConnectivityTracker::default(),
             port_reachability: LocalPortReachability::default(),
             disk: DiskMeasurements::default(),
+            rollout: None,
             eni_problem: None,
             missing_interface_error: None,
             peers: BTreeMap::new(),

@@ -11,7 +11,8 @@ use super::{
 use vipd_model::route::CloudErrorExplanation;
 use vipd_model::{
     AllocationId, DeclaredService, DiskMeasurements, DiskProblem, EniId, Health, HostNotice, Incarnation,
-    MemberDescription, Name, ReleaseVersion, RouteKey, RouteResource, RoutingMode, Time, Vip,
+    MemberDescription, Name, ReleaseVersion, RolloutPosition, RouteKey, RouteResource, RoutingMode, Time,
+    Vip,
 };
 
 /// What a member reports. The engine decides by `peer` alone, and the other fields explain it to operators.
@@ -60,6 +61,8 @@ pub struct PeerReport {
     /// Whether any of the peer's backends has a working server. See [`vipd_model::BackendStates::has_server`].
     pub has_server: Option<bool>,
     pub declared: DeclaredService,
+    /// How far the peer has followed the rollouts of HAProxy's files.
+    pub rollout: Option<RolloutPosition>,
     /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
     pub is_full: bool,
     /// True if a backend that matters is down there, or `doctor` knows that the Elastic IPs get no answer. Only the verdict
@@ -267,6 +270,7 @@ impl Engine {
             are_all_proxies_down: proxies.is_some_and(|proxies| proxies.are_all_down),
             has_server: proxies.and_then(|proxies| proxies.has_server),
             declared: self.declared.clone(),
+            rollout: self.rollout.clone(),
             is_full: self.health_summary.busy.is_some(),
             has_socket_moved: self.has_socket_moved(),
             service_ports: self.service_ports().to_vec(),

@@ -25,6 +25,12 @@ pub(super) struct GaugeInputs<'a> {
     pub(super) status: Status,
 }
 
+fn is_outdated(inputs: &GaugeInputs<'_>) -> f64 {
+    let members = &inputs.status.members;
+    let me = members.iter().find(|member| member.name == inputs.view.config.member.as_str());
+    me.is_some_and(|me| vipd_api::haproxy_cfg::missed_rollout(me, members).is_some()).into()
+}
+
 struct GaugeDefinition {
     name: &'static str,
     help: &'static str,
@@ -111,6 +117,11 @@ const GAUGE_DEFINITIONS: &[GaugeDefinition] = &[
         help: "0 where a configuration file of HAProxy has changed since its process started, as after a refused reload; absent if \
                vipd cannot tell",
         read: IfKnown(|s| s.view.haproxy_cfg.borrow().as_ref()?.loaded.map(f64::from)),
+    },
+    GaugeDefinition {
+        name: "vipd_haproxy_outdated",
+        help: "1 where a finished vipctl rollout haproxy has not reached this member, so that clients avoid it",
+        read: Always(is_outdated),
     },
     GaugeDefinition {
         name: "vipd_haproxy_proxies_down",

@@ -6,9 +6,10 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use tokio::sync::{mpsc, watch};
 
 use crate::rpc::admin_handler::DriverQuery;
+use vipd_api::proto::HaproxyCfg;
 use vipd_config::ActiveConfig;
 use vipd_engine::decide::{Event, PortProbeView, RelayView, StopScope};
-use vipd_model::{HealthSummary, Vip};
+use vipd_model::{HealthSummary, RolloutPosition, Vip};
 use vipd_raft::store::AppliedLedger;
 use vipd_raft::{Consensus, ReceivedReports};
 
@@ -39,6 +40,7 @@ pub(super) enum DriverInputUpdate {
     Relay(RelayView),
     Health(Box<HealthSummary>),
     Probes(PortProbeView),
+    Rollout(Option<RolloutPosition>),
     Stop(Option<StopScope>),
     Reports(ReceivedReports),
 }
@@ -48,8 +50,12 @@ pub(super) type DriverInputUpdateStream = SelectAll<BoxStream<'static, DriverInp
 impl DriverInputs {
     /// Merges the watched sources into one stream, in the order in which they change. The stream polls only the sources
     /// that have changed, so the driver does not poll them all again after every heartbeat response. The first items
-    /// are the current values of the ledger, the interface and the health.
-    pub(super) fn updates(&self, consensus: &Consensus) -> DriverInputUpdateStream {
+    /// are the current values of the ledger, the interface, the health and HAProxy's files.
+    pub(super) fn updates(
+        &self,
+        consensus: &Consensus,
+        haproxy_cfg: watch::Receiver<Option<HaproxyCfg>>,
+    ) -> DriverInputUpdateStream {
         stream::select_all([
             current_and_changes(consensus.applied(), DriverInputUpdate::Applied),
             changes(self.present_addresses.clone(), DriverInputUpdate::Addresses),
@@ -58,6 +64,9 @@ impl DriverInputs {
             changes(self.relay.clone(), DriverInputUpdate::Relay),
             current_and_changes(self.health.clone(), |checkup| DriverInputUpdate::Health(Box::new(checkup))),
             changes(self.probes.clone(), DriverInputUpdate::Probes),
+            current_and_changes(haproxy_cfg, |cfg| {
+                DriverInputUpdate::Rollout(cfg.and_then(|cfg| cfg.rollout_position()))
+            }),
             changes(self.stop.clone(), DriverInputUpdate::Stop),
             changes(consensus.reports().watch_received(), DriverInputUpdate::Reports),
         ])

@@ -135,6 +135,8 @@ fn random_report(dice: &mut Dice) -> MemberReport {
         has_exited: false,
         received_at: NOW,
         too_old_release: None,
+        // It travels in the member's set-up.
+        rollout: None,
         health: dice.pick(&[
             Health::Healthy,
             Health::Unhealthy(why.clone()),

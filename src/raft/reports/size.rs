@@ -45,6 +45,12 @@ pub(super) fn check_size(report: &proto::Member) -> Result<(), ReportSizeError> 
     let parts = report.rights.len()
         + backends
         + rejections
+        + report
+            .haproxy_cfg
+            .iter()
+            .flat_map(|cfg| &cfg.rollout)
+            .map(|rollout| rollout.files.len())
+            .sum::<usize>()
         + report.choices.len()
         + report.declared.as_ref().map_or(0, |declared| declared.parts.len() + declared.more_ports.len())
         + report.blockers.iter().map(|blocker| 1 + blocker.vips.len()).sum::<usize>()
@@ -95,6 +101,7 @@ fn drop_explanations(mine: &mut proto::Member) {
     mine.choices.clear();
     if let Some(cfg) = &mut mine.haproxy_cfg {
         cfg.changed.clear();
+        cfg.rollout.iter_mut().for_each(|rollout| rollout.files.clear());
     }
     if let Some(rejections) = &mut mine.rejections {
         (rejections.turning_away, rejections.broken) = Default::default();

@@ -52,6 +52,7 @@ pub enum Topic {
     Checks,
     Hiccups,
     Backups,
+    Outdated,
     Rules,
     Restarts,
 }
@@ -72,6 +73,7 @@ impl Topic {
             Self::Checks => "slow checks",
             Self::Hiccups => "hiccups",
             Self::Backups => "backups",
+            Self::Outdated => "outdated",
             Self::Rules => "rules",
             Self::Restarts => "restarts",
         };
@@ -103,6 +105,7 @@ impl Block {
             slow_checks(),
             hiccups(),
             backups(),
+            outdated(),
             rules(),
             restarts(),
         ];
@@ -269,6 +272,14 @@ fn backups() -> Vec<Block> {
     actions.extend([Fault::HaproxyCrash, Fault::PowerLoss, Fault::RequiredBackend].map(Action::Fault));
     let states = [State::OnBackups(STANDBY), State::OnBackups(OWNER), State::StandbysOnBackups];
     [SINGLE, ZONAL_ELASTIC_IPS].map(|cluster| Block::new(Topic::Backups, cluster, &actions, &states)).into()
+}
+
+/// So does a missed rollout of HAProxy's files.
+fn outdated() -> Vec<Block> {
+    let mut actions = vec![Action::None, Action::Drain(OWNER), Action::Kill(OWNER), Action::Reboot(OWNER)];
+    actions.extend([Fault::HaproxyCrash, Fault::PowerLoss, Fault::RequiredBackend].map(Action::Fault));
+    let states = [State::Outdated(STANDBY), State::Outdated(OWNER), State::StandbysOutdated];
+    [SINGLE, ZONAL_ELASTIC_IPS].map(|cluster| Block::new(Topic::Outdated, cluster, &actions, &states)).into()
 }
 
 /// Only the frontend's counters show this outage. It moves nobody, but stops the rollout and makes the verdict `unknown`.

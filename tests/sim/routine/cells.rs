@@ -123,6 +123,9 @@ pub enum State {
     /// The member has lost the real servers of the required backend, and has a backup.
     OnBackups(usize),
     StandbysOnBackups,
+    /// A finished rollout of HAProxy's files has not reached the member.
+    Outdated(usize),
+    StandbysOutdated,
     /// The member's vipd has exited for a restart, and comes back two seconds into the action.
     Restarting(usize),
     /// As `Restarting`, but vipd does not come back.
@@ -203,6 +206,8 @@ impl fmt::Display for State {
             Self::SlowChecks => return f.write_str("the servers are checked every six seconds"),
             Self::OnBackups(seat) => (seat, "runs on backup servers"),
             Self::StandbysOnBackups => return f.write_str("each standby runs on backup servers"),
+            Self::Outdated(seat) => (seat, "has missed a rollout"),
+            Self::StandbysOutdated => return f.write_str("each standby has missed a rollout"),
             Self::Restarting(seat) => (seat, "restarts its vipd"),
             Self::NotBack(seat) => (seat, "restarts a vipd that does not come back"),
             Self::Paused => return f.write_str("the cluster is paused"),

@@ -36,6 +36,8 @@ pub enum Benefit {
     App,
     /// `APP` does not run on backups.
     RealServers,
+    /// The files of the last rollout.
+    CurrentFiles,
     Api,
     NoCanary,
     FreeSlot,
@@ -324,7 +326,11 @@ impl World {
             Benefit::Connection => true,
             Benefit::SecondPort => seat.keys.service_ports.contains(&SECOND_PORT),
             Benefit::App => seat.keys.required_backends.contains(APP),
-            Benefit::RealServers | Benefit::Api | Benefit::NoCanary | Benefit::FreeSlot => false,
+            Benefit::RealServers
+            | Benefit::CurrentFiles
+            | Benefit::Api
+            | Benefit::NoCanary
+            | Benefit::FreeSlot => false,
         })
     }
 
@@ -338,6 +344,7 @@ impl World {
             (Benefit::SecondPort, firewalls.ports_of(seat).contains(&SECOND_PORT)),
             (Benefit::App, host.backends.is_up(APP)),
             (Benefit::RealServers, host.backends.get(APP) != Some(Backend::OnBackups)),
+            (Benefit::CurrentFiles, self.seats.iter().all(|other| other.rollout <= host.rollout)),
             (Benefit::Api, host.backends.is_up(API)),
             (Benefit::NoCanary, !host.backends.is_up(CANARY)),
             (Benefit::FreeSlot, !host.interface.is_full()),

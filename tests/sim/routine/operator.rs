@@ -205,6 +205,10 @@ impl Operator<'_> {
             }
             State::OnBackups(seat) => self.lose_real_servers(seat),
             State::StandbysOnBackups => self.standbys().for_each(|seat| self.lose_real_servers(seat)),
+            State::Outdated(seat) => {
+                world.seats.iter_mut().filter(|host| host.index != seat).for_each(Seat::get_rollout)
+            }
+            State::StandbysOutdated => world.seats[OWNER].get_rollout(),
             State::Separated => {
                 self.fail_api(OWNER)?;
                 self.wait(STEP).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use vipd_api::proto::{HaproxyCfg, HaproxyRollout};
 use vipd_config::{ActiveConfig, Config};
 use vipd_datapath::probes;
 use vipd_engine::decide::{
@@ -140,6 +141,8 @@ pub struct Seat {
     pub backends: Backends,
     /// Each reload and each restart of HAProxy changes this id.
     haproxy_process: u32,
+    /// How many rollouts of HAProxy's files have reached this host.
+    pub rollout: u64,
     pub keys: EditableKeys,
     /// `vip.routing` in this member's configuration file.
     pub routing: RoutingMode,
@@ -163,6 +166,7 @@ pub struct Process {
     /// The gauge `vipd_clients_served` at the last scrape.
     scraped_verdict: watch::Receiver<Option<bool>>,
     health: watch::Sender<HealthSummary>,
+    haproxy_cfg: watch::Sender<Option<HaproxyCfg>>,
     config: watch::Sender<ActiveConfig>,
     stop: watch::Sender<Option<StopScope>>,
     events: mpsc::Sender<Event>,
@@ -253,6 +257,7 @@ impl Seat {
             health: Health::Healthy,
             backends: Backends::default(),
             haproxy_process: 0,
+            rollout: 0,
             keys: EditableKeys::default(),
             routing,
             has_power: true,
@@ -279,6 +284,7 @@ impl Seat {
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
         let (health_tx, health) = watch::channel(self.checkup());
+        let (haproxy_cfg_tx, haproxy_cfg) = watch::channel(Some(self.haproxy_cfg()));
         let (stop_tx, stop) = watch::channel(None);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
         let (index, life) = (self.index, self.lives);
@@ -301,6 +307,7 @@ impl Seat {
             group: group_tx,
             queries,
             health,
+            haproxy_cfg,
             stop,
             events: (events_tx.clone(), events),
             interface: self.interface.clone(),
@@ -323,6 +330,7 @@ impl Seat {
             metrics,
             scraped_verdict,
             health: health_tx,
+            haproxy_cfg: haproxy_cfg_tx,
             config: config_tx,
             stop: stop_tx,
             events: events_tx,
@@ -476,6 +484,18 @@ impl Seat {
         process.events.try_send(event).expect("room for an event");
     }
 
+    pub fn get_rollout(&mut self) {
+        self.rollout += 1;
+        if let Some(process) = &self.process {
+            process.haproxy_cfg.send_replace(Some(self.haproxy_cfg()));
+        }
+    }
+
+    fn haproxy_cfg(&self) -> HaproxyCfg {
+        let rollout = HaproxyRollout { number: self.rollout, ..HaproxyRollout::default() };
+        HaproxyCfg { rollout: Some(rollout), ..HaproxyCfg::default() }
+    }
+
     /// Kills HAProxy without telling the daemon, as if no health check had run yet.
     pub fn kill_haproxy_unnoticed(&mut self) {
         self.interface.set_listener(false);
@@ -513,6 +533,7 @@ struct Daemon {
     group: watch::Sender<Option<vipd_raft::Consensus>>,
     queries: mpsc::Receiver<vipd_node::rpc::admin_handler::DriverQuery>,
     health: watch::Receiver<HealthSummary>,
+    haproxy_cfg: watch::Receiver<Option<HaproxyCfg>>,
     stop: watch::Receiver<Option<StopScope>>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
     interface: SimInterface,
@@ -615,7 +636,7 @@ impl Daemon {
             probes: probe_plan,
             unmanaged_routes: watch::channel(Vec::new()).1,
             blockers: watch::channel(Vec::new()).1,
-            haproxy_cfg: watch::channel(None).1,
+            haproxy_cfg: self.haproxy_cfg,
             counts: watch::channel(None).1,
             stamp,
             events: seen_tx,

@@ -17,16 +17,22 @@ enum Drawback {
     BackendDown,
     Full,
     OnBackups,
+    Outdated,
 }
 
-const DRAWBACKS: [Drawback; 6] = [
+const DRAWBACKS: [Drawback; 7] = [
     Drawback::NoHaproxy,
     Drawback::ClosedPort,
     Drawback::UnboundPort,
     Drawback::BackendDown,
     Drawback::Full,
     Drawback::OnBackups,
+    Drawback::Outdated,
 ];
+
+fn after_rollout(number: u64) -> RolloutPosition {
+    RolloutPosition { number, ..RolloutPosition::default() }
+}
 
 fn ports(open: &[u16], closed: &[u16]) -> PeerConnectivity {
     let [open, closed] = [open, closed].map(|ports| ports.iter().copied().collect());
@@ -42,7 +48,7 @@ impl Drawback {
             Self::NoHaproxy => ports(&[], &[]),
             Self::ClosedPort => ports(&[], &[80, 443]),
             Self::UnboundPort => ports(&[80], &[]),
-            Self::BackendDown | Self::Full | Self::OnBackups => ports(&[80, 443], &[]),
+            Self::BackendDown | Self::Full | Self::OnBackups | Self::Outdated => ports(&[80, 443], &[]),
         }
     }
 
@@ -54,6 +60,7 @@ impl Drawback {
             Self::BackendDown => peer.proxies_down = Some(1),
             Self::Full => peer.is_full = true,
             Self::OnBackups => peer.on_backups = ["db".to_owned()].into(),
+            Self::Outdated => peer.rollout = Some(after_rollout(1)),
         }
     }
 }
@@ -63,7 +70,9 @@ impl World {
     fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut PeerReport)) -> Self {
         let reading = Some(DownProxiesSummary::default());
         self.event(Event::Health(HealthSummary { proxies_down: reading, ..Health::Healthy.into() }));
+        self.event(Event::Rollout(Some(after_rollout(2))));
         self.reports("c", |peer| {
+            peer.rollout = Some(after_rollout(2));
             peer.contacts =
                 [(name("a"), ports(&[80, 443], &[])), (name("b"), drawback.seen_by_probes())].into();
             change(peer);
@@ -89,6 +98,7 @@ impl World {
             proxies_down: Some(DownProxiesSummary { count, backends, ..DownProxiesSummary::default() }),
             ..own.health.into()
         }));
+        w.event(Event::Rollout(own.rollout));
         let service_ports = own.declared.unbound_ports().collect();
         w.event(Event::ConfigReloaded(ReloadableSettings {
             service_ports,
@@ -99,6 +109,7 @@ impl World {
         w.witness_probes(drawback, ports(&[80, 443], &[]));
         w.reports("b", |peer| {
             (peer.is_reachable, peer.proxies_down) = (false, Some(0));
+            peer.rollout = Some(after_rollout(2));
             end(peer);
         });
         w.lead(2);
@@ -185,6 +196,19 @@ fn a_shared_drawback_does_not_count() {
 }
 
 #[test]
+fn an_outdated_owner_keeps_its_clients_and_prefers_a_current_successor() {
+    for (target, expected) in [(None, C), (Some("b"), B)] {
+        let mut w = World::steady().with_drawback(Drawback::Outdated, |_| {});
+        w.event(Event::Rollout(Some(after_rollout(1))));
+        w.run(secs(20));
+        assert_eq!(w.transfers(), [], "no client leaves for a drawback");
+        w.ask(1, target, TransferMode::Execute);
+        w.run(ms(50));
+        assert_eq!(w.transfers(), [expected]);
+    }
+}
+
+#[test]
 fn backups_count_only_against_real_servers() {
     let mut w = World::steady().with_drawback(Drawback::OnBackups, |_| {});
     let backends = BackendStates { on_backups: ["db".to_owned()].into(), ..BackendStates::default() };
@@ -215,7 +239,7 @@ fn a_worse_leader_waits_for_a_restarting_owner() {
         let mut w = World::elected_with(drawback, exited);
         w.run(secs(10));
         assert_eq!(w.claims(), 0, "{drawback:?}");
-        w.reports("b", |peer| peer.proxies_down = Some(0));
+        w.reports("b", |peer| (peer.proxies_down, peer.rollout) = (Some(0), Some(after_rollout(2))));
         w.run(ms(50));
         assert_eq!((w.claims(), w.transfers().first()), (0, Some(&B)), "{drawback:?}");
     }

@@ -147,6 +147,7 @@ fn client_impact(
         | ProblemKind::NoticesUnread
         | ProblemKind::HaproxyCfgUnloaded
         | ProblemKind::HaproxyCfgDiffers
+        | ProblemKind::HaproxyOutdated
         | ProblemKind::Other => return None,
     };
     Some(ClientImpact { verdict, clause, problem: problem.clone() })

@@ -102,6 +102,8 @@ impl Operator<'_> {
             Benefit::NoCanary => true,
             // A backup can be a real server.
             Benefit::RealServers => true,
+            // The old files may serve as well as the new ones.
+            Benefit::CurrentFiles => true,
             // The port is not declared, or has never worked on every member.
             Benefit::SecondPort => {
                 matches!(self.cell.state, State::UndeclaredPort | State::NewPort | State::PortMissing)

@@ -32,6 +32,8 @@ pub struct MemberDrawbacks {
     are_all_proxies_down: bool,
     /// The required backends that run on backup servers alone.
     on_backups: BTreeSet<ServicePart>,
+    /// Whether it has missed a finished rollout of HAProxy's files.
+    is_outdated: bool,
     /// Whether the member serves in full. If not, its clients are better off without its drawbacks.
     serves_in_full: bool,
 }
@@ -40,12 +42,16 @@ pub struct MemberDrawbacks {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TargetDrawback {
     None,
+    /// The target has missed a rollout, but so has the member with the clients.
+    OutdatedToo,
     /// That is no loss, but no proof of a gain either: the target may have forgotten that an assignee is in maintenance.
     FewerProxiesDown,
     MoreProxiesDown(u32),
     /// This many required backends would serve the clients from backup servers, such as a read-only replica. The second number
     /// is that of `MoreProxiesDown`, because all targets may share the first.
     OnBackups(usize, u32),
+    /// The target has missed a rollout, such as that of a certificate. The numbers are those of `OnBackups`.
+    Outdated(usize, u32),
     AtMaxconn,
     /// The target lacks a declared part that is still being added.
     LacksNewPart,
@@ -91,6 +97,7 @@ impl MemberDrawbacks {
         proxies_down: None,
         are_all_proxies_down: false,
         on_backups: BTreeSet::new(),
+        is_outdated: false,
         serves_in_full: false,
     };
 
@@ -133,16 +140,19 @@ impl MemberDrawbacks {
         // Clients that have to escape are best off where the fewest proxies are down.
         let usual = if source.serves_in_full { source.proxies_down } else { Some(0) };
         let counts = self.proxies_down.zip(usual);
-        if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
-            return TargetDrawback::OnBackups(
-                on_backups,
-                counts.map_or(0, |(here, usual)| here.saturating_sub(usual)),
-            );
-        }
-        match counts {
-            Some((here, usual)) if here > usual => TargetDrawback::MoreProxiesDown(here - usual),
-            Some((here, usual)) if here < usual => TargetDrawback::FewerProxiesDown,
-            Some(_) | None => TargetDrawback::None,
+        let more_down = counts.map_or(0, |(here, usual)| here.saturating_sub(usual));
+        if self.is_outdated && !(source.is_outdated && source.serves_in_full) {
+            TargetDrawback::Outdated(on_backups, more_down)
+        } else if on_backups > 0 && !mutant::on(Mutant::OnBackups) {
+            TargetDrawback::OnBackups(on_backups, more_down)
+        } else if more_down > 0 {
+            TargetDrawback::MoreProxiesDown(more_down)
+        } else if counts.is_some_and(|(here, usual)| here < usual) {
+            TargetDrawback::FewerProxiesDown
+        } else if self.is_outdated {
+            TargetDrawback::OutdatedToo
+        } else {
+            TargetDrawback::None
         }
     }
 
@@ -180,6 +190,7 @@ impl MemberStates<'_> {
                 .map(ServicePart::Backend)
                 .collect(),
             is_reached,
+            is_outdated: report.is_some_and(|report| self.has_missed_rollout(report)),
             is_full: report.is_some_and(|report| report.is_full),
             proxies_down: report
                 .filter(|report| !report.has_unknown_backends)
@@ -225,6 +236,9 @@ impl MemberStates<'_> {
                 let backends: Vec<String> = on_backups.iter().map(ToString::to_string).collect();
                 format!("it has only backup servers for {}", backends.join(" and "))
             }
+            TargetDrawback::OutdatedToo | TargetDrawback::Outdated(..) => {
+                "it has missed a rollout of HAProxy's files".to_owned()
+            }
             TargetDrawback::AtMaxconn => "its HAProxy is at maxconn".to_owned(),
             TargetDrawback::MissingPort(port) => {
                 listed(&ServicePart::Port(port)).map_or_else(|| closed(port), lacks)
@@ -237,6 +251,14 @@ impl MemberStates<'_> {
                 worst.map(lacks).or(missing_ports.iter().next().map(closed)).unwrap_or_default()
             }
         }
+    }
+
+    /// The last report of a silent member counts too, because its clients had those files.
+    fn has_missed_rollout(&self, report: &PeerReport) -> bool {
+        let Some(own) = report.rollout.as_ref().filter(|_| !mutant::on(Mutant::Outdated)) else {
+            return false;
+        };
+        own.behind(self.iter().filter_map(|member| member.last_report()?.rollout.as_ref())).is_some()
     }
 
     /// A part that works nowhere is left out, because it says nothing about where the clients are best off.

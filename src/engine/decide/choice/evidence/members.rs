@@ -261,7 +261,7 @@ pub struct MemberStates<'a> {
 }
 
 impl<'a> MemberStates<'a> {
-    pub fn iter(&self) -> impl Iterator<Item = &MemberState<'a>> {
+    pub fn iter(&self) -> impl Iterator<Item = &MemberState<'a>> + Clone {
         self.others.iter().chain([&self.local])
     }
 

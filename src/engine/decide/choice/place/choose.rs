@@ -318,6 +318,8 @@ impl TargetOfferRank {
     fn why_behind(&self, best: &Self) -> Option<PassOverReason> {
         let drawback = if self.drawback > TargetDrawback::HARMLESS {
             PassOverReason::Objection(OfferObjection::Drawback)
+        } else if self.drawback == TargetDrawback::OutdatedToo {
+            PassOverReason::TieBreak("it has missed a rollout of HAProxy's files")
         } else {
             PassOverReason::TieBreak(
                 "it has fewer backends down, so it may have forgotten a server's maintenance",

@@ -97,8 +97,13 @@ fn the_owner_stays_until_its_successor_serves(operator: &Operator<'_>, hosts: &[
     let empty = "rm -rf /var/lib/private/vipd /etc/vipd/*; sed -i s/:8081/:8082/ /etc/haproxy/haproxy.cfg; systemctl start haproxy";
     hosts[2].ok(&["sh", "-ec", empty]);
     operator.ok("sed -i 's/az-a/az-d/; s/10.0.1.10:/10.0.3.10:/' edge/group.toml; vipctl init");
-    let impatient = "f() { ssh $(echo \"$@\" | sed s/2m/10s/); }; f";
-    let said = operator.ok(&format!("! SSH='{impatient}' sh edge/apply.sh 2>&1"));
+    let impatient = b"#!/bin/sh\nexec /usr/bin/vipctl $(echo \"$@\" | sed s/2m/10s/)\n";
+    for host in hosts {
+        host.put("/usr/local/bin/vipctl", impatient);
+        host.ok(&["chmod", "+x", "/usr/local/bin/vipctl"]);
+    }
+    let said = operator.ok("! sh edge/apply.sh 2>&1");
+    hosts.iter().for_each(|host| drop(host.ok(&["rm", "/usr/local/bin/vipctl"])));
     assert!(said.contains("the removal of az-a") && said.contains("az-d is not in service"), "{said}");
     hosts[0].ok(&["vipctl", "in-service", "--wait", "10s"]);
 

@@ -16,6 +16,7 @@
 //!   init_and_install  the same hosts, set up by the README's commands: vipctl init and apply.sh
 //!   apply             a new port without the CA's key, replaced hosts and a revocation, over OpenSSH and under load
 //!   rollout           an upgrade, good and bad files of HAProxy, and reboots, over OpenSSH and under load
+//!   rollout_files     a set of files that is installed, restored and undone beside one real HAProxy
 //!   restart           systemctl restart on every member, under load
 //!   revocation        a stolen key, two copies that revoke, and a new CA
 //!   maintenance       later tasks, under load: changes of group.toml, members, revocation and removal
@@ -46,6 +47,7 @@ mod recovery;
 mod restart;
 mod revocation;
 mod rollout;
+mod rollout_files;
 mod rpm_and_archive;
 mod sd_notify;
 mod several_clusters;

@@ -57,6 +57,7 @@ fn nobody_may_own(status: &mut Status, lease_remaining_ms: Option<u64>) {
 
 async fn cluster_after(change: Change) -> (Fake, String) {
     let mut status = Status { clients: "served".into(), ..steady() };
+    status.members.iter_mut().for_each(|member| member.not_in_service = Some(String::new()));
     change(&mut status);
     let fake = Fake::new();
     fake.script(|s| s.group = Answer::Is(status));

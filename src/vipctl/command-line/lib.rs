@@ -96,7 +96,7 @@ async fn dispatch(
             rollout::run(&cli.global, access.map(|access| &access.blueprint), &arguments).await
         }
         VipctlCommand::Install(arguments) => install::run(&arguments, output).await,
-        VipctlCommand::HostHaproxy(arguments) => host_haproxy::run(&arguments).await,
+        VipctlCommand::HostHaproxy(arguments) => host_haproxy::run(&cli.global, &arguments).await,
         VipctlCommand::Certs(arguments) => certs::run(&arguments, output),
         VipctlCommand::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
         VipctlCommand::Report(arguments) => report::run(&cli.global, &arguments).await,

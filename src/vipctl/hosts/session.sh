@@ -16,8 +16,15 @@ state=${VIPCTL_ROOT:-}/run/vipctl
 saved=${VIPCTL_ROOT:-}/var/lib/vipctl
 mkdir -p "$state" && session=$(mktemp -d "$state/session.XXXXXX") || exit 1
 pulse=''
-trap 'rm -rf "$session"; [ -z "$pulse" ] || kill -KILL "$pulse"' EXIT
-trap 'exit 1' HUP INT PIPE TERM
+
+clean_up() {
+    trap '' HUP INT PIPE TERM
+    rm -rf "$session"
+    [ -z "$pulse" ] || stop_pulse
+}
+trap clean_up EXIT
+# A signal can also arrive while the shell exits, and then takes the place of the trap above.
+trap 'clean_up; exit 1' HUP INT PIPE TERM
 
 # The pulse lets vipctl tell a long command from a dead connection.
 start_pulse() {

@@ -115,6 +115,11 @@ impl ClusterStatus {
         self.members.iter_mut().for_each(|member| member.stopping |= is_shutting_down(&member.name));
     }
 
+    pub fn has_clients(&self, name: &Name) -> bool {
+        let mut routes = self.vips.iter().flat_map(|vip| &vip.routes);
+        self.is_owner(name) || routes.any(|route| route.member.as_deref() == Some(name.as_str()))
+    }
+
     pub fn is_owner(&self, name: &Name) -> bool {
         self.owner.as_ref() == Some(name)
     }

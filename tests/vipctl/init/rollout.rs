@@ -26,7 +26,7 @@ dpkg*--install*) step=unpack ;;
 *) step=$program ;;
 esac
 echo "$member $step" >>log
-cfg=$member.cfg accepted=true messages='' unfinished='' recent=false shop=true
+cfg=$member.cfg accepted=true messages='' unfinished='' recent=false runs='' shop=true
 [ ! -e "$member $step" ] || . "./$member $step"
 case $step in
 status | history) cat $step ;;
@@ -34,12 +34,12 @@ drain) set_drained true ;;
 undrain) set_drained false ;;
 check) echo '{"is_accepted":'$accepted',"messages":['"$messages"']}' ;;
 files) echo '{"files":{"haproxy.cfg":{"path":"'$cfg'","digest":"'"$(sha256sum <$cfg | head -c 64)"'"}},
-    "unfinished":['$unfinished'],"is_unfinished_recent":'$recent'}' ;;
+    "unfinished":['$unfinished'],"is_unfinished_recent":'$recent$runs'}' ;;
 service) echo '{"invocation":"a","master":[1,0],"processes":[[1,0],[2,'"$(grep -c "$member reload" log)"']],
     "proxies":{"pid":2,"backends":{"shop":'$shop'},"frontends":{}}}' ;;
 install) tail -n +2 >$cfg; echo {} ;;
 restore) echo old >$cfg; echo {} ;;
-reload | finish | in-service | transfer-leader) echo {} ;;
+difference | reload | finish | record | undo | in-service | transfer-leader) echo {} ;;
 dpkg) echo amd64 ;;
 dpkg-deb) echo vipd 0.13.0-1 amd64 ;;
 dpkg-query) echo 0.13.0-1 ;;
@@ -619,4 +619,55 @@ async fn status_says_why_the_directory_gives_no_access() {
     assert_eq!(machine.init(&[&["--offline", "--operators", "10.0.9.0/24"]]).await.0, 0);
     machine.shell("rm edge/operator.key");
     assert!(advice().await.contains("edge/operator.key is missing"));
+}
+
+#[tokio::test]
+async fn many_warnings_hide_no_alert() {
+    let site = Site::new().await;
+    let warnings = r#""[WARNING] (7) : a rule is misplaced","#.repeat(25);
+    site.put(
+        "az-a check",
+        &format!(r#"accepted=false messages='{warnings}"[ALERT] (7) : unknown keyword"'"#),
+    );
+    let refused = site.roll(&["haproxy", "new.cfg"]).await;
+    refused.assert_fails(4, "unknown keyword");
+    assert!(refused.page["warnings"].to_string().contains("HAProxy has 5 more warnings"), "{}", refused.page);
+}
+
+#[tokio::test]
+async fn a_file_of_each_host_is_replaced_only_by_force() {
+    let site = Site::new().await;
+    for member in MEMBERS {
+        site.put(&format!("{member}.cfg"), member);
+    }
+    let refused = site.roll(&["haproxy", "new.cfg"]).await;
+    refused.assert_fails(4, "every host has another haproxy.cfg");
+    assert_eq!(refused.steps(&["install"]), "");
+    site.roll(&["haproxy", "new.cfg", "--force", "--dry-run"]).await.assert_passes();
+}
+
+#[tokio::test]
+async fn an_undo_begins_with_the_owner_even_if_that_is_in_service() {
+    let site = Site::new().await;
+    let finished = r#"runs=',"finished":{"number":7,"description":"a rollout","names":["haproxy.cfg"]}'"#;
+    for member in MEMBERS {
+        site.put(&format!("{member} files"), finished);
+    }
+    let undo = site.roll(&["haproxy", "--undo"]).await;
+    assert_eq!(undo.assert_passes().steps(&["check", "undo"]), "az-b undo, az-a undo, az-c undo");
+}
+
+#[tokio::test]
+async fn an_undo_fails_if_a_host_has_no_previous_version() {
+    let site = Site::new().await;
+    site.put(
+        "az-b files",
+        r#"runs=',"finished":{"number":7,"description":"a rollout","names":["haproxy.cfg"]}'"#,
+    );
+    let files = r#""files":{"haproxy.cfg":{"digest":"","changed_in":7}}"#;
+    let record = format!(r#""number":7,"undone":0,"run":7,"operator":"ann","is_apart":false,{files}"#);
+    site.put("az-c files", &format!(r#"runs=',"record":{{{record}}}'"#));
+    let undo = site.roll(&["haproxy", "--undo"]).await;
+    undo.assert_fails(1, "az-c still has haproxy.cfg");
+    assert!(undo.log.contains("az-b undo"), "the others go back all the same");
 }

@@ -18,6 +18,14 @@ impl LocalHost {
         self.root.path().join(name).display().to_string()
     }
 
+    /// Returns the output of a login that ends after `script`.
+    async fn run_script(&self, script: &str) -> Vec<u8> {
+        std::fs::write(self.path("script"), script).unwrap();
+        let mut shell = Command::new("sh");
+        shell.env("VIPCTL_ROOT", self.path("")).stdin(std::fs::File::open(self.path("script")).unwrap());
+        shell.output().await.unwrap().stdout
+    }
+
     /// The stand-in for ssh greets, and counts the bytes that it passes on.
     async fn log_in(&self) -> Box<dyn HostShell> {
         let (root, shell) = (self.path(""), self.shell);
@@ -67,7 +75,9 @@ async fn an_input_travels_once_and_is_gone_after_the_login() {
     }
     assert!(std::fs::metadata(host.path("sent")).unwrap().len() < 1_850_000);
     drop(session);
+    let began = std::time::Instant::now();
     while std::fs::read_dir(host.path("run/vipctl")).unwrap().count() > 0 {
+        assert!(began.elapsed() < Duration::from_secs(30), "the input is still there");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -110,11 +120,14 @@ async fn a_request_that_arrives_in_part_does_not_run() {
         include_str!("../session.sh"),
         host.path("ran")
     );
-    std::fs::write(host.path("script"), script).unwrap();
-    let mut shell = Command::new("sh");
-    shell.env("VIPCTL_ROOT", host.path("")).stdin(std::fs::File::open(host.path("script")).unwrap());
-    assert_eq!(shell.output().await.unwrap().stdout, b"\nm ready\n");
+    assert_eq!(host.run_script(&script).await, b"\nm ready\n");
     assert!(!std::fs::exists(host.path("ran")).unwrap());
+}
+
+#[tokio::test]
+async fn a_file_that_arrives_in_part_is_not_received() {
+    let script = format!("mark=m\n{}receive 100\n# only a part", include_str!("../session.sh"));
+    assert_eq!(LocalHost::new().run_script(&script).await, b"\nm ready\nm send\n");
 }
 
 #[tokio::test]

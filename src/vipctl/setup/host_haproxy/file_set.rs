@@ -9,9 +9,6 @@ use vipctl_common::error::CliError;
 
 use super::file_error;
 
-/// The name that stands for HAProxy's main file, whatever its name on the host.
-pub(crate) const MAIN_FILE: &str = "haproxy.cfg";
-
 /// The content of each file, by its name. A name is an absolute path, or one below the main file's directory.
 #[derive(Clone, Default)]
 pub(crate) struct HaproxyFileSet(pub BTreeMap<String, Vec<u8>>);
@@ -59,6 +56,16 @@ impl FileDigest {
     pub(super) fn of_file(path: &Path) -> Result<Option<Self>, CliError> {
         Ok(read_if_present(path)?.map(|content| Self::of(&content)))
     }
+}
+
+/// Finds a key in PEM, and the file of `tls-ticket-keys`, each of whose lines is 48 or 80 bytes in Base64.
+pub(crate) fn has_private_key(content: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content);
+    let is_ticket_key = |line: &str| {
+        matches!(line.len(), 64 | 108)
+            && line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
+    };
+    text.contains("PRIVATE KEY-----") || (!text.trim().is_empty() && text.trim().lines().all(is_ticket_key))
 }
 
 pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, CliError> {

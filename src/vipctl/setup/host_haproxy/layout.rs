@@ -7,8 +7,8 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::root::FilesystemRoot;
 use vipd_haproxy_cfg::process::{self, HaproxyLaunch};
+use vipd_model::MAIN_FILE;
 
-use super::file_set::MAIN_FILE;
 use super::service::{self, HaproxyUnit};
 
 /// The main file on the host, if HAProxy sees it at another path.

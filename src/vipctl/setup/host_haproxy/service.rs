@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -11,6 +11,8 @@ use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_config::Config;
 use vipd_config::root::FilesystemRoot;
 use vipd_haproxy_cfg::process::{self, HaproxyProcess};
+use vipd_model::WallMs;
+use vipd_runtime::clock;
 
 use crate::install::{CONFIGURATION, output_of};
 
@@ -96,7 +98,7 @@ pub(super) async fn read_proxies() -> Option<ProxyReading> {
 
 /// Reloads HAProxy, or starts it if it has died. A unit's reload usually only sends a signal, so its success proves nothing.
 pub(super) async fn reload(limit: Duration) -> Result<ServiceReport, CliError> {
-    let began = SystemTime::now();
+    let began = clock::wall();
     let unit = HaproxyUnit::show();
     let before: BTreeSet<ProcessId> = unit.processes().iter().map(id_of).collect();
     let reloaded = if before.is_empty() { Err(String::new()) } else { systemctl(&["reload", "haproxy"]) };
@@ -122,8 +124,8 @@ pub(super) async fn reload(limit: Duration) -> Result<ServiceReport, CliError> {
 }
 
 /// Adds HAProxy's own words, which only its journal has.
-fn failure(cause: String, since: SystemTime) -> CliError {
-    let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+fn failure(cause: String, since: WallMs) -> CliError {
+    let since = Duration::from_millis(since.0).as_secs_f64();
     let options = ["--unit=haproxy", "--output=cat", "--quiet", "--grep=ALERT", JOURNAL_LINES];
     let journal = output_of(Command::new("journalctl").args(options).arg(format!("--since=@{since:.6}")));
     let cause = [cause.as_str()]

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{XattrFlags, fsetxattr, getxattr, listxattr};
 
+use super::file_set::has_private_key;
 use super::layout::HaproxyLayout;
 
 /// The kernel's limit for the list of a file's extended attributes, and for each value.
@@ -22,10 +23,17 @@ pub(super) struct FileOwnership {
 }
 
 impl FileOwnership {
-    /// A file keeps what it has. A new one is like the main file.
-    pub(super) fn for_file(path: &Path, layout: &HaproxyLayout) -> Self {
-        let for_haproxy = Self { uid: layout.launch.uid, gid: layout.launch.gid, mode: 0o644 };
-        Self::of(path).or_else(|| Self::of(layout.main_on_host())).unwrap_or(for_haproxy)
+    /// A file keeps what it has, and a new one is like the main file. But only HAProxy's master reads a key at a new place.
+    pub(super) fn for_file(path: &Path, content: &[u8], layout: &HaproxyLayout) -> Self {
+        let master = |mode| Self { uid: layout.launch.uid, gid: layout.launch.gid, mode };
+        if is_new_place_for_key(path, content) {
+            return master(0o600);
+        }
+        Self::of(path).or_else(|| Self::of(layout.main_on_host())).unwrap_or(master(0o644))
+    }
+
+    pub(super) fn is_public(self) -> bool {
+        self.mode & 0o004 != 0
     }
 
     pub(super) fn of(path: &Path) -> Option<Self> {
@@ -43,8 +51,12 @@ impl FileOwnership {
     }
 }
 
+fn is_new_place_for_key(path: &Path, content: &[u8]) -> bool {
+    has_private_key(content) && !std::fs::read(path).is_ok_and(|old| has_private_key(&old))
+}
+
 /// Gives `file` the SELinux label and the access control list of `original`, which are extended attributes.
-pub(super) fn copy_attributes(original: &Path, file: &File) -> io::Result<()> {
+pub(super) fn copy_attributes(original: &Path, file: &File, content: &[u8]) -> io::Result<()> {
     let mut names = vec![0; XATTR_MAX];
     // The original may not exist, and its file system may have no such attributes.
     let length = listxattr(original, &mut names[..]).unwrap_or_default();
@@ -52,6 +64,9 @@ pub(super) fn copy_attributes(original: &Path, file: &File) -> io::Result<()> {
     for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(OsStr::from_bytes) {
         // These two sign the old content.
         if name == "security.ima" || name == "security.evm" {
+            continue;
+        }
+        if name == "system.posix_acl_access" && is_new_place_for_key(original, content) {
             continue;
         }
         let mut value = vec![0; XATTR_MAX];

@@ -3,7 +3,7 @@
 //! ```text
 //!   install:  FILE.old --> .rollout/FILE.older     FILE --> FILE.old     .rollout/FILE.new --> FILE
 //!   restore:  FILE.old --> FILE                    .rollout/FILE.older --> FILE.old
-//!   finish:   deletes .rollout/FILE.older
+//!   finish:   deletes .rollout/FILE.older. Restoring remains possible, as --undo, until the next rollout has finished.
 //! ```
 //!
 //! Restoring only renames and deletes. Finishing leaves HAProxy's own directories alone, because vipd would take that change for
@@ -17,14 +17,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use vipctl_common::error::CliError;
+use vipd_model::MAIN_FILE;
+use vipd_runtime::clock;
 
-use super::file_error;
-use super::file_set::{FileDigest, HaproxyFileSet, MAIN_FILE, read_if_present};
+use super::file_set::{FileDigest, HaproxyFileSet};
 use super::layout::HaproxyLayout;
 use super::staging::{FileOwnership, copy_attributes};
-
-/// Lists the files of the unfinished rollout. It is written before the first of them changes.
-const UNFINISHED: &str = "/var/lib/vipctl/haproxy-unfinished.json";
+use super::{FinishedRun, RolloutRecord, file_error, read_json, write_json};
 
 /// The directory beside a file that has its other versions. HAProxy reads no subdirectory of a directory that it is given.
 const VERSIONS: &str = ".rollout";
@@ -32,9 +31,26 @@ const VERSIONS: &str = ".rollout";
 /// An older rollout may be one that the operator has long since finished by hand.
 const RECENT: Duration = Duration::from_hours(1);
 
+/// A host keeps its last transaction in each of these states.
+#[derive(Clone, Copy, Default)]
+pub(super) enum TransactionState {
+    /// It is saved before the first of its files changes.
+    #[default]
+    Unfinished,
+    Finished,
+    TakenBack,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct FileTransaction {
+    #[serde(skip)]
+    state: TransactionState,
+    pub run: u64,
     files: Vec<ReplacedFile>,
+    /// Who has finished it, and when.
+    description: String,
+    /// The main file at that time.
+    main: Option<(PathBuf, FileDigest)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -48,12 +64,45 @@ struct ReplacedFile {
     installed: Vec<FileDigest>,
 }
 
+impl TransactionState {
+    fn path(self) -> &'static Path {
+        Path::new(match self {
+            Self::Unfinished => "/var/lib/vipctl/haproxy-unfinished.json",
+            Self::Finished => "/var/lib/vipctl/haproxy-finished.json",
+            Self::TakenBack => "/var/lib/vipctl/haproxy-taken-back.json",
+        })
+    }
+
+    pub(super) fn load(self) -> Result<Option<FileTransaction>, CliError> {
+        Ok(read_json(self.path())?.map(|saved| FileTransaction { state: self, ..saved }))
+    }
+}
+
 impl FileTransaction {
     /// Continues the unfinished rollout, if there is one. Its files are unproven, so they never become those to go back to.
     pub(super) fn open() -> Result<Self, CliError> {
-        let path = Path::new(UNFINISHED);
-        let Some(text) = read_if_present(path)? else { return Ok(Self::default()) };
-        serde_json::from_slice(&text).map_err(io::Error::from).map_err(file_error("read", path))
+        Ok(TransactionState::Unfinished.load()?.unwrap_or_default())
+    }
+
+    pub(super) fn report(self) -> Result<FinishedRun, CliError> {
+        let obstacle = self.obstacle_to_restoring()?;
+        let names = self.files.into_iter().map(|file| file.name).collect();
+        Ok(FinishedRun { number: self.run, description: self.description, names, obstacle })
+    }
+
+    /// Old files may not fit a main file that another program has written since, and may not be what the operator means.
+    pub(super) fn obstacle_to_restoring(&self) -> Result<Option<String>, CliError> {
+        for file in &self.files {
+            if let Some(obstacle) = file.obstacle_to_restoring()? {
+                return Ok(Some(obstacle));
+            }
+        }
+        match &self.main {
+            Some((path, digest)) if self.files.iter().all(|file| file.name != MAIN_FILE) => {
+                Ok((FileDigest::of_file(path)?.as_ref() != Some(digest)).then(|| written_since(path)))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns the files that still have a content from the unfinished rollout.
@@ -72,11 +121,17 @@ impl FileTransaction {
     }
 
     pub(super) fn is_recent(&self) -> bool {
-        let written = fs::metadata(UNFINISHED).and_then(|file| file.modified());
+        let written = fs::metadata(self.state.path()).and_then(|file| file.modified());
         written.is_ok_and(|written| written.elapsed().unwrap_or_default() < RECENT)
     }
 
-    pub(super) fn install(mut self, layout: &HaproxyLayout, set: &HaproxyFileSet) -> Result<(), CliError> {
+    pub(super) fn install(
+        mut self,
+        layout: &HaproxyLayout,
+        set: &HaproxyFileSet,
+        run: u64,
+    ) -> Result<(), CliError> {
+        self.run = run;
         let continued = self.changed_files()?;
         self.files.clone_from(&continued);
         let mut due = Vec::new();
@@ -122,10 +177,10 @@ impl FileTransaction {
             return Ok(());
         }
         for (file, content) in due {
-            let ownership = FileOwnership::for_file(&file.path, layout);
+            let ownership = FileOwnership::for_file(&file.path, content, layout);
             file.stage(content, ownership).map_err(file_error("written", &file.path))?;
         }
-        self.save().map_err(file_error("written", Path::new(UNFINISHED)))?;
+        write_json(self.state.path(), self, 0o600)?;
         for (file, _) in due.iter().filter(|(file, _)| continued.iter().all(|known| known.name != file.name))
         {
             file.keep_old().map_err(file_error("saved", &file.path))?;
@@ -136,41 +191,65 @@ impl FileTransaction {
         Ok(())
     }
 
-    fn save(&self) -> io::Result<()> {
-        let path = Path::new(UNFINISHED);
-        DirBuilder::new().recursive(true).create(path.with_file_name(""))?;
-        vipd_config::file::replace(path, &serde_json::to_vec(self)?)
-    }
-
-    /// Returns true if that has changed a file. A file that another program has written meanwhile stays.
-    pub(super) fn restore(self) -> Result<bool, CliError> {
-        let mut has_changed = false;
+    /// A file that another program has written meanwhile stays.
+    pub(super) fn restore(&self) -> Result<(), CliError> {
         for file in &self.files {
-            let is_changed = file.is_changed()?;
-            file.restore(is_changed).map_err(file_error("restored", &file.path))?;
-            has_changed |= is_changed;
+            file.restore(file.is_changed()?).map_err(file_error("restored", &file.path))?;
         }
-        self.close()?;
-        Ok(has_changed)
+        Ok(())
     }
 
-    pub(super) fn finish(self) -> Result<(), CliError> {
-        for file in &self.files {
-            let older = file.version("older");
-            remove_if_present(&older).map_err(file_error("deleted", &older))?;
+    /// This host may have had one of the run's files already, from a trial. Taking the run back then takes that file back too.
+    pub(super) fn finish(self, record: &RolloutRecord, main: &Path) -> Result<(), CliError> {
+        let mut files = self.changed_files()?;
+        let earlier = TransactionState::Finished.load()?.unwrap_or_default().changed_files()?;
+        let mut tried = earlier.into_iter().filter(|file| record.has_brought(&file.name)).collect::<Vec<_>>();
+        tried.retain(|file| files.iter().all(|own| own.name != file.name));
+        files.extend(tried);
+        if !files.is_empty() {
+            let finished = Self {
+                state: TransactionState::Finished,
+                run: record.run,
+                files,
+                description: format!("the rollout by {} at {}", record.operator, clock::wall().rfc3339()),
+                main: FileDigest::of_file(main)?.map(|digest| (main.to_owned(), digest)),
+            };
+            write_json(finished.state.path(), &finished, 0o600)?;
         }
-        self.close()
+        for path in self.files.iter().map(|file| file.version("older")).chain([self.state.path().to_owned()])
+        {
+            remove_if_present(&path).map_err(file_error("deleted", &path))?;
+        }
+        Ok(())
     }
 
-    fn close(self) -> Result<(), CliError> {
-        remove_if_present(Path::new(UNFINISHED)).map_err(file_error("deleted", Path::new(UNFINISHED)))
+    pub(super) fn note_taken_back(self) -> Result<(), CliError> {
+        let path = self.state.path();
+        rename_if_present(path, TransactionState::TakenBack.path()).map_err(file_error("renamed", path))
     }
+}
+
+fn written_since(path: &Path) -> String {
+    format!("another program has written {} since the rollout", path.display())
 }
 
 impl ReplacedFile {
     fn is_changed(&self) -> Result<bool, CliError> {
         let present = FileDigest::of_file(&self.path)?;
         Ok(present != self.before && present.is_some_and(|digest| self.installed.contains(&digest)))
+    }
+
+    fn obstacle_to_restoring(&self) -> Result<Option<String>, CliError> {
+        let path = self.path.display();
+        Ok(if FileDigest::of_file(&self.path)? == self.before {
+            None
+        } else if !self.is_changed()? {
+            Some(written_since(&self.path))
+        } else if self.before.is_some() && FileDigest::of_file(&self.old())? != self.before {
+            Some(format!("{} no longer has the previous content of {path}", self.old().display()))
+        } else {
+            None
+        })
     }
 
     fn version(&self, ending: &str) -> PathBuf {
@@ -192,7 +271,7 @@ impl ReplacedFile {
     fn write_version(&self, path: &Path, content: &[u8], ownership: FileOwnership) -> io::Result<()> {
         remove_if_present(path)?;
         let file = ownership.create(path, content)?;
-        copy_attributes(&self.path, &file)?;
+        copy_attributes(&self.path, &file, content)?;
         file.sync_all()
     }
 

@@ -212,7 +212,7 @@ async fn await_service(
     let mut boot = await_host(cluster, host, deadline).await?;
     loop {
         let limit = if boot == first_boot { RELOAD_WAIT } else { START_WAIT };
-        let verdict = gate::pass(cluster, host, limit, &mut StatusOnly).await;
+        let verdict = gate::pass(cluster, Some(host), limit, &mut StatusOnly).await;
         // The command may have asked for a reboot that has begun only now.
         let now = await_host(cluster, host, deadline).await?;
         if now == boot {

@@ -90,7 +90,7 @@ pub(super) async fn check_first_absence(
 /// Waits until the step on `host` has succeeded. The status at that time is the baseline of the next step.
 pub(super) async fn pass(
     cluster: &mut RolloutCluster,
-    host: &Host,
+    host: Option<&Host>,
     limit: Duration,
     check: &mut impl GateCheck,
 ) -> Result<(), CliError> {
@@ -98,7 +98,7 @@ pub(super) async fn pass(
     loop {
         cluster.look().await?;
         let mut objections = check.objections(cluster).await?;
-        objections.extend(status_objections(cluster, Some(host), limit, check));
+        objections.extend(status_objections(cluster, host, limit, check));
         objections.push(GateObjection::Undecided(NEWS_DELAY));
         if has_passed(cluster, objections, began.elapsed())? {
             cluster.baseline = cluster.status.clone();

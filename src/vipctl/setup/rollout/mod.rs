@@ -16,11 +16,9 @@ pub(crate) mod command;
 mod drains;
 mod gate;
 pub(crate) mod haproxy;
-mod haproxy_losses;
 pub(crate) mod package;
 pub(crate) mod page;
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -34,9 +32,10 @@ use vipd_config::bundle::ClusterBlueprint;
 use vipd_model::Name;
 
 use self::cluster::{MemberSource, RolloutCluster};
+use self::haproxy::HaproxyUndo;
 use self::page::{HostOutcome, RolloutPage};
 
-/// Roll out haproxy.cfg, a package or a command, on one host at a time
+/// Roll out HAProxy's files, a package or a command, on one host at a time
 ///
 /// A member that is out of service comes first, and the owner last. A step fails if a member has lost something that it had
 /// before. The rollout then stops, and you can run it again. A failure or Ctrl-C shows the state of each host. Of two runs of
@@ -97,6 +96,11 @@ pub(crate) trait RolloutAction {
         Ok(())
     }
 
+    /// Puts the hosts into the order of their turns.
+    fn sort(cluster: &RolloutCluster, hosts: &mut [Rc<Host>]) {
+        cluster.sort(hosts, Self::WITNESS_TURN);
+    }
+
     /// Says what [`Self::change`] is going to do.
     fn plan(&self, cluster: &RolloutCluster, host: &Host) -> String;
 
@@ -126,6 +130,9 @@ pub async fn run(
         dry_run: arguments.options.dry_run || later.dry_run,
     };
     match &arguments.task {
+        RolloutTask::Haproxy(task) if task.undo => {
+            start(HaproxyUndo::new(task.force), global, directory, joined(&task.options)).await
+        }
         RolloutTask::Haproxy(task) => start(task.action()?, global, directory, joined(&task.options)).await,
         RolloutTask::Package(task) => start(task.action()?, global, directory, joined(&task.options)).await,
         RolloutTask::Run(task) => start(task.action()?, global, directory, joined(&task.options)).await,
@@ -182,7 +189,7 @@ async fn roll<A: RolloutAction>(action: &mut A, cluster: &mut RolloutCluster) ->
     let mut waiting = cluster.hosts.clone();
     while !waiting.is_empty() {
         // The gate has just fetched the status, so the order knows if the VIP has moved.
-        cluster.sort(&mut waiting, A::WITNESS_TURN);
+        A::sort(cluster, &mut waiting);
         let host = waiting.remove(0);
         let plan = action.plan(cluster, &host);
         cluster.page.announce(&host, waiting.len(), &plan);
@@ -195,24 +202,12 @@ async fn roll<A: RolloutAction>(action: &mut A, cluster: &mut RolloutCluster) ->
 
 fn forecast<A: RolloutAction>(action: &A, cluster: &mut RolloutCluster) {
     let mut hosts = cluster.hosts.clone();
-    cluster.sort(&mut hosts, A::WITNESS_TURN);
+    A::sort(cluster, &mut hosts);
     for (host, left) in hosts.iter().zip((0..hosts.len()).rev()) {
         let plan = action.plan(cluster, host);
         cluster.page.announce(host, left, &plan);
     }
     cluster.warn_of_members_out_of_service();
-}
-
-/// Reads a file that is to be rolled out.
-fn read(path: &Path, limit: u64) -> Result<Vec<u8>, CliError> {
-    let bytes = std::fs::File::open(path).and_then(|file| vipd_config::file::read_at_most(file, limit));
-    let why = match bytes {
-        Ok(bytes) if !bytes.is_empty() => return Ok(bytes),
-        Ok(_) => "it is empty".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    let cause = format!("{} cannot be rolled out: {why}", path.display());
-    Err(CliError::new(CliErrorKind::Usage, cause, "name the new file, on this machine"))
 }
 
 const RUN_AGAIN: &str = "repair that, and run the command again";

@@ -1,6 +1,6 @@
 //! `vipctl rollout package`. `package.sh` has the steps on a host.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub(super) struct PackageArguments {
 
 impl PackageArguments {
     pub(super) fn action(&self) -> Result<PackageRollout, CliError> {
-        let content = super::read(&self.file, BYTES_MAX)?;
+        let content = read(&self.file, BYTES_MAX)?;
         let Some((format, _)) = FORMATS.into_iter().find(|(_, magic)| content.starts_with(magic)) else {
             let cause = format!("{} is neither a .deb nor an .rpm", self.file.display());
             let next =
@@ -117,7 +117,7 @@ impl RolloutAction for PackageRollout {
                 HostOutcome::Unfinished,
                 "it runs the new package, but the gate has not passed",
             );
-            gate::pass(cluster, host, START_WAIT, &mut StatusOnly).await?;
+            gate::pass(cluster, Some(host), START_WAIT, &mut StatusOnly).await?;
             return Ok(format!("it already ran vipd {}", self.version));
         }
         // The installation may have taken minutes, in which another member can have failed.
@@ -130,7 +130,7 @@ impl RolloutAction for PackageRollout {
         cluster.page.set(host, HostOutcome::Unfinished, detail);
         cluster.changing = Some(host.name.clone());
         run_step(host, &HostCommand::change("restart vipd", self.words("restart"))).await?;
-        gate::pass(cluster, host, START_WAIT, &mut StatusOnly).await?;
+        gate::pass(cluster, Some(host), START_WAIT, &mut StatusOnly).await?;
         cluster.page.say_standing(cluster.member(host)?);
         if was_serving_owner {
             return_vip(cluster, host).await?;
@@ -198,4 +198,15 @@ fn check_version(member: &MemberStatus, version: &str) -> Result<(), CliError> {
     };
     let cause = format!("the package has version {version}, but {} runs {}", member.name, member.version);
     Err(CliError::new(CliErrorKind::Refused, cause, next))
+}
+
+fn read(path: &Path, limit: u64) -> Result<Vec<u8>, CliError> {
+    let bytes = std::fs::File::open(path).and_then(|file| vipd_config::file::read_at_most(file, limit));
+    let why = match bytes {
+        Ok(bytes) if !bytes.is_empty() => return Ok(bytes),
+        Ok(_) => "it is empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let cause = format!("{} cannot be rolled out: {why}", path.display());
+    Err(CliError::new(CliErrorKind::Usage, cause, "name the new file, on this machine"))
 }

@@ -1,5 +1,6 @@
 //! Shows the progress of a rollout, and in the end the state of each host.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -43,6 +44,9 @@ pub(crate) struct RolloutPage {
     warnings: Vec<String>,
     /// What the run has changed besides its task, without any harm.
     notes: Vec<String>,
+    /// What a dry run would change in the files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    differences: Vec<FileDifference>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<CliError>,
 }
@@ -53,6 +57,14 @@ struct HostRow {
     address: String,
     state: HostOutcome,
     detail: String,
+}
+
+#[derive(Serialize)]
+struct FileDifference {
+    path: String,
+    members: Vec<Name>,
+    /// In the unified format of `diff`.
+    text: String,
 }
 
 impl RolloutPage {
@@ -73,6 +85,7 @@ impl RolloutPage {
             hosts: Vec::new(),
             warnings: Vec::new(),
             notes: Vec::new(),
+            differences: Vec::new(),
             error: None,
         }
     }
@@ -132,6 +145,25 @@ impl RolloutPage {
         if waited >= WAIT_UNTOLD && self.wait_told_at.is_none_or(|at| at.elapsed() >= WAIT_LINE_INTERVAL) {
             self.wait_told_at = Some(Instant::now());
             self.say(line);
+        }
+    }
+
+    /// Shows each host's differences, by the files' paths. One that several hosts share is shown once.
+    pub(super) fn show_differences(&mut self, hosts: Vec<(Name, BTreeMap<String, String>)>) {
+        for (member, files) in hosts {
+            for (path, text) in files {
+                match self.differences.iter_mut().find(|known| known.path == path && known.text == text) {
+                    Some(known) => known.members.push(member.clone()),
+                    None => {
+                        self.differences.push(FileDifference { path, members: vec![member.clone()], text })
+                    }
+                }
+            }
+        }
+        for FileDifference { path, members, text } in &self.differences {
+            self.heading(&format!("--- {path} on {}", render::words(members)));
+            self.heading(&format!("+++ {path} after the rollout"));
+            text.lines().for_each(|line| self.heading(line));
         }
     }
 

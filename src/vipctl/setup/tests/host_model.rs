@@ -13,13 +13,12 @@ use tokio::time::sleep;
 use vipctl_hosts::fence::RunIdentity;
 use vipctl_hosts::shell::{CommandOutput, HostCommand, HostConnector, HostShell, ShellError};
 use vipd_config::bundle::BlueprintHost;
+use vipd_model::MAIN_FILE;
 use vipd_testkit::random::Random;
 
 use super::model::{Copy, Settings, World};
 use crate::apply::step::ApplyStep;
-use crate::host_haproxy::{
-    FileDigest, FileReport, FilesReport, HaproxyFileSet, MAIN_FILE, ProxyReading, ServiceReport,
-};
+use crate::host_haproxy::{FileDigest, FileReport, FilesReport, HaproxyFileSet, ProxyReading, ServiceReport};
 
 /// A file with this word has no working server. A package with it does not start.
 pub(super) const BAD: &str = "bad";
@@ -169,7 +168,7 @@ impl HostModel {
                 }
             }
             "restore" => state.content.file = state.old_file.take().unwrap_or(state.content.file.clone()),
-            "finish" => state.old_file = None,
+            "finish" | "record" => state.old_file = None,
             "reload" => self.reload(host),
             "service" => {}
             other => panic!("{other} is no step"),

@@ -28,6 +28,7 @@ const ROUNDS: usize = 12;
 /// No change of the model needs nearly as many.
 const STEPS_MAX: usize = 100;
 
+#[allow(clippy::large_enum_variant, reason = "a run has only one, and patterns cannot look into a box")]
 enum End {
     InForce,
     Stopped(ApplyObstacle),

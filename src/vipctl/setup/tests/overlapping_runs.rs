@@ -13,6 +13,7 @@ use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_hosts::host::{Host, QUERY_LIMIT};
 use vipctl_hosts::shell::HostCommand;
 use vipctl_hosts::status::{ClusterStatus, MemberStatus};
+use vipd_model::MAIN_FILE;
 use vipd_testkit::random::Random;
 
 use super::host_model::{BAD, HostContent, HostModel, SharedModel};
@@ -21,7 +22,7 @@ use super::{STEPS_MAX, Story};
 use crate::apply::converge::{self, ApplyEnd, ApplySite, LookScope};
 use crate::apply::state::{ClusterObservation, HostObservation, WantedCluster};
 use crate::apply::step::ApplyStep;
-use crate::host_haproxy::{HaproxyFileSet, MAIN_FILE};
+use crate::host_haproxy::HaproxyFileSet;
 use crate::rollout::cluster::{MemberSource, RolloutCluster};
 use crate::rollout::command::CommandRollout;
 use crate::rollout::haproxy::HaproxyRollout;

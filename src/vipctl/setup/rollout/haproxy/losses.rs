@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use vipctl_hosts::shell::HostCommand;
 use vipctl_hosts::status::MemberStatus;
 use vipd_model::Name;
 
-use super::cluster::RolloutCluster;
-use super::gate::{GateCheck, GateObjection, POLL_INTERVAL, RELOAD_WAIT};
-use super::haproxy::step_words;
+use super::step_words;
 use crate::host_haproxy::{FrontendCounts, ProxyReading, ServiceReport};
+use crate::rollout::cluster::RolloutCluster;
+use crate::rollout::gate::{GateCheck, GateObjection, POLL_INTERVAL, RELOAD_WAIT};
 
 /// How long HAProxy gets to show a failure where vipd cannot tell. That is enough for its default checks.
 pub(super) const BLIND_WAIT: Duration = Duration::from_secs(10);
@@ -51,6 +51,8 @@ pub(super) struct HaproxyLossWatch {
     first: BTreeMap<Name, ServiceSample>,
     /// Each host just before its reload. One that has not had its turn is missing.
     before: BTreeMap<Name, ServiceSample>,
+    /// The hosts whose HAProxy had checked all its servers when their gate passed.
+    proven: BTreeSet<Name>,
 }
 
 /// The gate's check of the host that has just been reloaded.
@@ -59,11 +61,13 @@ pub(super) struct ReloadedHostCheck<'a> {
     host: &'a Host,
     /// The first sample of the new process.
     first: Option<ServiceSample>,
+    /// It has lost a backend that the operator means to lose.
+    has_intended_loss: bool,
 }
 
 impl HaproxyLossWatch {
     pub(super) fn new(accepted: Vec<String>) -> Self {
-        Self { accepted, first: BTreeMap::new(), before: BTreeMap::new() }
+        Self { accepted, first: BTreeMap::new(), before: BTreeMap::new(), proven: BTreeSet::new() }
     }
 
     pub(super) async fn begin(&mut self, hosts: &[Rc<Host>]) -> Result<(), CliError> {
@@ -81,8 +85,7 @@ impl HaproxyLossWatch {
         if self.before.len() + 1 == cluster.hosts.len() {
             self.check_earlier_hosts(cluster).await?;
         }
-        let has_clients = cluster.status.is_owner(&host.name) || cluster.status.routing == "zonal";
-        if let Some(first) = self.first.get(&host.name).filter(|_| has_clients) {
+        if let Some(first) = self.first.get(&host.name).filter(|_| cluster.status.has_clients(&host.name)) {
             sleep_until(first.at + COUNTING_TIME).await;
         }
         self.before.insert(host.name.clone(), sample(host).await?);
@@ -90,7 +93,23 @@ impl HaproxyLossWatch {
     }
 
     pub(super) fn after_reload<'a>(&'a self, host: &'a Host) -> ReloadedHostCheck<'a> {
-        ReloadedHostCheck { watch: self, host, first: None }
+        ReloadedHostCheck { watch: self, host, first: None, has_intended_loss: false }
+    }
+
+    /// Says what the gate could not see on `host`.
+    pub(super) fn note_passed(&mut self, cluster: &mut RolloutCluster, host: &Host) -> Result<(), CliError> {
+        if self.before.get(&host.name).is_none_or(|before| before.report.proxies.is_none()) {
+            let why = "HAProxy did not answer on health.haproxy_socket";
+            cluster.page.note(format!(
+                "the backends and frontends of {} were not compared, because {why}",
+                host.name
+            ));
+        } else if cluster.member(host)?.backends.as_ref().is_some_and(|backends| backends.some_unknown) {
+            cluster.page.warn(format!("HAProxy on {} has not checked all its servers yet", host.name));
+        } else {
+            self.proven.insert(host.name.clone());
+        }
+        Ok(())
     }
 
     /// Fails if a host that has passed its gate has become worse since.
@@ -134,7 +153,7 @@ impl HaproxyLossWatch {
     }
 
     /// Returns true if another host has lost `backend` too, so that its servers are at fault. A host with the old files is the
-    /// better witness. Once there is none, the others count, because they have had the backend with the new files.
+    /// better witness. Once there is none, those count that have had the backend with the new files.
     async fn is_lost_elsewhere(
         &self,
         cluster: &RolloutCluster,
@@ -143,11 +162,12 @@ impl HaproxyLossWatch {
     ) -> Result<bool, CliError> {
         let has_unchanged = cluster.hosts.iter().any(|other| !self.before.contains_key(&other.name));
         for other in cluster.hosts.iter().filter(|other| other.name != host.name) {
-            let first = self
-                .first
-                .get(&other.name)
-                .filter(|_| self.before.contains_key(&other.name) != has_unchanged);
-            let Some(first) = first else { continue };
+            let is_witness = if has_unchanged {
+                !self.before.contains_key(&other.name)
+            } else {
+                self.proven.contains(&other.name)
+            };
+            let Some(first) = self.first.get(&other.name).filter(|_| is_witness) else { continue };
             if lost_backends(&first.report, &sample(other).await?.report).any(|lost| lost == backend) {
                 return Ok(true);
             }
@@ -161,6 +181,10 @@ impl GateCheck for ReloadedHostCheck<'_> {
         let now = sample(self.host).await?;
         let member = cluster.member(self.host)?;
         let mut objections = self.frontend_objections(member, &now);
+        let before = self.watch.before.get(&self.host.name);
+        self.has_intended_loss = before.is_some_and(|before| {
+            lost_backends(&before.report, &now.report).any(|lost| self.watch.accepted.contains(lost))
+        });
         let is_unchecked = member.backends.as_ref().is_some_and(|backends| backends.some_unknown);
         if is_unchecked {
             objections.push(GateObjection::Undecided(BLIND_WAIT));
@@ -176,7 +200,10 @@ impl GateCheck for ReloadedHostCheck<'_> {
         let lacking =
             member.declared_parts().iter().filter(|part| !part.is_served()).map(|part| part.name.as_str());
         let mut lost = lacking.chain(member.frontend_broken_by_reload());
-        member.votes() && lost.any(|name| self.watch.accepted.iter().any(|accepted| accepted == name))
+        // Without a declared backend, vipd only says that the member serves less than another.
+        let serves_less = self.has_intended_loss && member.name == self.host.name && !member.haproxy_blamed;
+        member.votes()
+            && (serves_less || lost.any(|name| self.watch.accepted.iter().any(|accepted| accepted == name)))
     }
 }
 

@@ -1,97 +1,59 @@
-//! `vipctl rollout haproxy`. `host_haproxy` has the steps on a host, and `haproxy_losses.rs` judges their result.
+//! `vipctl rollout haproxy`. `host_haproxy` has the steps on a host.
+//!
+//! ```text
+//!   arguments --> files --> preflight --> for each host: install, reload, losses, request --> records
+//!       '--> undo
+//! ```
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::Stdio;
+mod arguments;
+mod files;
+mod losses;
+mod preflight;
+mod records;
+mod request;
+mod undo;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use clap::Args;
 use futures_util::future::{join_all, try_join_all};
-use serde::de::IgnoredAny;
-use tokio::time::{Instant, sleep, timeout};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::{Instant, sleep};
 use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_hosts::fence;
 use vipctl_hosts::host::{Host, QUERY_LIMIT};
 use vipctl_hosts::shell::HostCommand;
-use vipd_model::Name;
+use vipd_model::{MAIN_FILE, Name};
+use vipd_runtime::clock;
 
+pub(super) use self::arguments::HaproxyArguments;
+use self::losses::{BLIND_WAIT, HaproxyLossWatch};
+use self::records::{RecordPlan, RecordedRun};
+pub(super) use self::undo::HaproxyUndo;
 use super::cluster::RolloutCluster;
 use super::gate::{self, RELOAD_WAIT};
-use super::haproxy_losses::{BLIND_WAIT, HaproxyLossWatch};
 use super::page::HostOutcome;
-use super::{RolloutAction, RolloutOptions, WitnessTurn};
-use crate::host_haproxy::{CheckReport, FileDigest, FilesReport, HaproxyFileSet, MAIN_FILE};
+use super::{RolloutAction, WitnessTurn};
+use crate::host_haproxy::{FileDigest, FilesReport, HaproxyFileSet};
 
 /// How long a step on a host may take. A file with thousands of certificates can take a minute to load.
 const STEP_LIMIT: Duration = Duration::from_mins(3);
-
-/// vipd reads no larger file.
-const BYTES_MAX: u64 = 64 << 20;
 
 /// A reload counts as refused if no new process runs after this time, plus a multiple of the time that the check has taken.
 /// HAProxy itself tries for two seconds to bind a port.
 const LOAD_WAIT: Duration = Duration::from_secs(5);
 const CHECK_TIMES_PER_LOAD: u32 = 3;
 
-/// A request that hangs must not keep a bad file in service.
-const TRY_TIMEOUT: Duration = Duration::from_mins(1);
-
-/// How many lines of a failed `--try` are shown.
-const TRY_LINES: usize = 3;
-
-/// How many of HAProxy's lines are shown. A file of the wrong kind draws one for each of its own.
-const MESSAGES_MAX: usize = 20;
-
-/// Check, install and reload haproxy.cfg, and go back on every host if one is worse than before
-///
-/// Every host's HAProxy checks FILE first. FILE then replaces the file that HAProxy reads, and gets its owner and mode. The old
-/// file stays beside it, with .old appended. A host that has FILE already is reloaded too. A witness is left out.
-#[derive(Args)]
-#[command(after_help = "\
-Examples:
-  vipctl rollout haproxy haproxy.cfg
-  vipctl rollout haproxy haproxy.cfg --try 'curl -fsS --connect-to ::$ADDRESS: https://shop.example.com/'")]
-pub(super) struct HaproxyArguments {
-    /// The new haproxy.cfg, on this machine
-    file: PathBuf,
-    /// A request that has to succeed after each host's reload. A shell runs it on this machine, with the host's ADDRESS and the
-    /// name MEMBER as variables
-    #[arg(long = "try", value_name = "COMMAND")]
-    request: Option<String>,
-    /// Go on although this backend loses its servers, or this frontend fails its requests, as with a maintenance page
-    #[arg(long, value_name = "NAME")]
-    accept_loss: Vec<String>,
-    #[command(flatten)]
-    pub(super) options: RolloutOptions,
-}
-
-impl HaproxyArguments {
-    pub(super) fn action(&self) -> Result<HaproxyRollout, CliError> {
-        if self.request.as_ref().is_some_and(|request| request.trim().is_empty()) {
-            return Err(CliError::new(
-                CliErrorKind::Usage,
-                "--try has no command",
-                "give it one, or leave it out",
-            ));
-        }
-        // HAProxy would take a byte order mark for a part of the first keyword.
-        let content = vipd_config::file::without_byte_order_mark(super::read(&self.file, BYTES_MAX)?);
-        let files = HaproxyFileSet([(MAIN_FILE.to_owned(), content)].into());
-        Ok(HaproxyRollout {
-            request: self.request.clone(),
-            losses: HaproxyLossWatch::new(self.accept_loss.clone()),
-            ..HaproxyRollout::new(&files)
-        })
-    }
-}
-
 pub(crate) struct HaproxyRollout {
     /// The encoded files.
     input: Rc<[u8]>,
     digests: BTreeMap<String, FileDigest>,
     request: Option<String>,
+    overwrites: bool,
     /// What each host had before its turn.
     found: BTreeMap<Name, FilesReport>,
+    records: RecordPlan,
     losses: HaproxyLossWatch,
     load_wait: Duration,
     /// The hosts that get their old files back after a failure, the latest last.
@@ -107,14 +69,23 @@ impl RolloutAction for HaproxyRollout {
         cluster.page.heading(&format!("checking {} with the HAProxy of each host", names.join(", ")));
         self.found = self.read_files(&cluster.hosts).await?;
         self.losses.begin(&cluster.hosts).await?;
-        let began = Instant::now();
-        let check = HostCommand::query(step_words(&["check"])).with_input(Rc::clone(&self.input));
-        let reports =
-            join_all(cluster.hosts.iter().map(|host| host.run_json::<CheckReport>(&check, STEP_LIMIT))).await;
-        self.load_wait = LOAD_WAIT + began.elapsed() * CHECK_TIMES_PER_LOAD;
-        for (host, report) in cluster.hosts.clone().iter().zip(reports) {
-            judge_check(cluster, host, &report?)?;
+        if cluster.page.is_dry_run() {
+            let differences = self.ask_with_files(&cluster.hosts, "difference").await?;
+            cluster.page.show_differences(
+                cluster.hosts.iter().map(|host| host.name.clone()).zip(differences).collect(),
+            );
         }
+        let began = Instant::now();
+        let reports = self.ask_with_files(&cluster.hosts, "check").await?;
+        self.load_wait = LOAD_WAIT + began.elapsed() * CHECK_TIMES_PER_LOAD;
+        for (host, report) in cluster.hosts.clone().iter().zip(&reports) {
+            preflight::judge_check(cluster, host, report)?;
+        }
+        preflight::judge_unread(cluster, &self.found, &reports)?;
+        if self.digests.contains_key(MAIN_FILE) && !self.overwrites {
+            preflight::refuse_files_of_each_host(&self.found)?;
+        }
+        self.refuse_leftovers()?;
         if self.request.as_ref().is_some_and(|line| !line.contains("ADDRESS") && !line.contains("MEMBER")) {
             cluster.page.warn(
                 "the command of --try names neither $ADDRESS nor $MEMBER, so it may not reach the changed host. Put it in \
@@ -128,13 +99,17 @@ impl RolloutAction for HaproxyRollout {
     /// Takes over what an interrupted rollout has left.
     async fn prepare(&mut self, cluster: &mut RolloutCluster) -> Result<(), CliError> {
         self.found = self.read_files(&cluster.hosts).await?;
+        self.refuse_leftovers()?;
+        self.records = self.plan_records(cluster);
         let is_in_force = self.is_unfinished_rollout_in_force();
         for host in cluster.hosts.clone() {
             if self.found.get(&host.name).is_none_or(|found| found.unfinished.is_empty()) {
                 continue;
             }
             if is_in_force {
-                finish_on(&host).await?;
+                let words = step_words(&["finish", &format!("--run={}", self.records.fresh)]);
+                let finish = HostCommand::change("keep HAProxy's files", words).repeatable();
+                host.run_json::<IgnoredAny>(&finish, STEP_LIMIT).await?;
             } else {
                 cluster.page.set(&host, HostOutcome::Unchanged, "it has files from an interrupted rollout");
                 self.changed.push(host);
@@ -161,16 +136,20 @@ impl RolloutAction for HaproxyRollout {
         self.changed.retain(|one| one.name != host.name);
         self.changed.push(Rc::clone(host));
         cluster.page.set(host, HostOutcome::Unfinished, way_back(host));
-        let install = HostCommand::change("install HAProxy's files", step_words(&["install"]));
+        let install = HostCommand::change(
+            "install HAProxy's files",
+            step_words(&["install", &format!("--run={}", self.records.fresh)]),
+        );
         host.run_json::<IgnoredAny>(&install.with_input(Rc::clone(&self.input)).repeatable(), STEP_LIMIT)
             .await?;
         self.reload(host).await?;
         self.await_vipds_checks(cluster, host).await?;
-        gate::pass(cluster, host, RELOAD_WAIT, &mut self.losses.after_reload(host)).await?;
+        gate::pass(cluster, Some(host), RELOAD_WAIT, &mut self.losses.after_reload(host)).await?;
+        self.losses.note_passed(cluster, host)?;
         self.verify(std::slice::from_ref(host)).await?;
         cluster.page.say_standing(cluster.member(host)?);
         if let Some(request) = &self.request {
-            try_request(host, request).await?;
+            request::run(host, request).await?;
             cluster.page.say("the command of --try has succeeded");
         }
         Ok("HAProxy runs the new files".to_owned())
@@ -181,7 +160,13 @@ impl RolloutAction for HaproxyRollout {
         self.verify(&cluster.hosts).await?;
         // Every host has the new files now, so nothing may take them back any more.
         self.changed.clear();
-        join_all(cluster.hosts.iter().map(|host| finish_on(host))).await.into_iter().collect()
+        for (name, planned) in self.records.hosts.iter().filter(|(_, planned)| !planned.missed.is_empty()) {
+            let missed = planned.missed.join(", ");
+            cluster
+                .page
+                .warn(format!("{name} still lacks {missed} from an earlier rollout, so clients avoid it"));
+        }
+        join_all(cluster.hosts.iter().map(|host| self.record(host))).await.into_iter().collect()
     }
 
     async fn go_back(&mut self, cluster: &mut RolloutCluster, error: CliError) -> CliError {
@@ -215,6 +200,8 @@ impl HaproxyRollout {
             input: files.encode().into(),
             digests: files.digests(),
             request: None,
+            overwrites: false,
+            records: RecordPlan::default(),
             found: BTreeMap::new(),
             losses: HaproxyLossWatch::new(Vec::new()),
             load_wait: LOAD_WAIT,
@@ -222,37 +209,70 @@ impl HaproxyRollout {
         }
     }
 
+    /// Reads the run's files, and those that any host has named in an earlier report.
     async fn read_files(&self, hosts: &[Rc<Host>]) -> Result<BTreeMap<Name, FilesReport>, CliError> {
-        let mut words = step_words(&["files"]);
-        words.push("--".to_owned());
-        words.extend(self.digests.keys().cloned());
-        let query = HostCommand::query(words);
-        let reports = try_join_all(hosts.iter().map(|host| read_report(host, &query))).await?;
-        Ok(hosts.iter().map(|host| host.name.clone()).zip(reports).collect())
+        let known = self.found.values().flat_map(|found| found.files.keys());
+        let names: BTreeSet<&String> = self.digests.keys().chain(known).collect();
+        read_reports(hosts, &names.into_iter().cloned().collect::<Vec<_>>()).await
+    }
+
+    async fn ask_with_files<T: DeserializeOwned>(
+        &self,
+        hosts: &[Rc<Host>],
+        step: &str,
+    ) -> Result<Vec<T>, CliError> {
+        let query = HostCommand::query(step_words(&[step])).with_input(Rc::clone(&self.input));
+        join_all(hosts.iter().map(|host| host.run_json(&query, STEP_LIMIT))).await.into_iter().collect()
+    }
+
+    fn refuse_leftovers(&self) -> Result<(), CliError> {
+        if self.is_unfinished_rollout_everywhere() {
+            Ok(())
+        } else {
+            preflight::refuse_leftovers(&self.found, &self.digests)
+        }
+    }
+
+    fn plan_records(&self, cluster: &RolloutCluster) -> RecordPlan {
+        let members = cluster.status.members.iter().filter(|member| !member.witness);
+        let left_out =
+            members.filter(|member| member.is_reachable() && !self.found.contains_key(&member.name));
+        let run = RecordedRun {
+            files: &self.digests,
+            operator: fence::operator_name(),
+            is_apart: left_out.count() >= self.found.len(),
+            now: clock::wall().0 / 1000,
+        };
+        RecordPlan::new(&self.found, &run)
+    }
+
+    async fn record(&self, host: &Host) -> Result<(), CliError> {
+        let record = self.records.hosts.get(&host.name).map(|planned| &planned.record);
+        let input = serde_json::to_vec(&record).map_err(CliError::bug)?;
+        let step = HostCommand::change("keep HAProxy's new files", step_words(&["record"]))
+            .with_input(input.into())
+            .repeatable();
+        host.run_json::<IgnoredAny>(&step, STEP_LIMIT).await.map(drop)
     }
 
     /// Returns true if every host has the files of an interrupted rollout, so that they are the ones to go back to. A recent
     /// rollout of the same files is an exception, because this run continues it.
     fn is_unfinished_rollout_in_force(&self) -> bool {
-        let mut is_continued = true;
-        for found in self.found.values() {
-            is_continued &= found.is_unfinished_recent && self.has_new_files(found);
-            for name in &found.unfinished {
-                let digest_on = |host: &FilesReport| host.files.get(name).map(|file| file.digest.clone());
-                if self.found.len() == 1
-                    || self.found.values().any(|other| digest_on(other) != digest_on(found))
-                {
-                    return false;
-                }
-            }
-        }
-        !is_continued
+        let is_continued =
+            self.found.values().all(|found| found.is_unfinished_recent && self.has_new_files(found));
+        self.is_unfinished_rollout_everywhere() && !is_continued
+    }
+
+    fn is_unfinished_rollout_everywhere(&self) -> bool {
+        let is_shared = |found: &FilesReport, name: &str| {
+            self.found.values().all(|other| other.digest(name) == found.digest(name))
+        };
+        self.found.len() > 1
+            && self.found.values().all(|found| found.unfinished.iter().all(|name| is_shared(found, name)))
     }
 
     fn has_new_files(&self, found: &FilesReport) -> bool {
-        self.digests
-            .iter()
-            .all(|(name, new)| found.files.get(name).is_some_and(|file| file.digest.as_ref() == Some(new)))
+        self.digests.iter().all(|(name, new)| found.has(name, new))
     }
 
     async fn verify(&self, hosts: &[Rc<Host>]) -> Result<(), CliError> {
@@ -308,8 +328,14 @@ impl HaproxyRollout {
 }
 
 /// Returns the words of a step of `vipctl host-haproxy`.
-pub(super) fn step_words(step: &[&str]) -> Vec<String> {
+fn step_words(step: &[&str]) -> Vec<String> {
     ["vipctl", "-o", "json", "host-haproxy"].iter().chain(step).map(|word| (*word).to_owned()).collect()
+}
+
+async fn read_reports(hosts: &[Rc<Host>], names: &[String]) -> Result<BTreeMap<Name, FilesReport>, CliError> {
+    let query = HostCommand::query([step_words(&["files", "--"]).as_slice(), names].concat());
+    let reports = try_join_all(hosts.iter().map(|host| read_report(host, &query))).await?;
+    Ok(hosts.iter().map(|host| host.name.clone()).zip(reports).collect())
 }
 
 /// This is the first step on each host, so it finds a `vipctl` that lacks the command.
@@ -324,26 +350,6 @@ async fn read_report(host: &Host, query: &HostCommand) -> Result<FilesReport, Cl
     })
 }
 
-async fn finish_on(host: &Host) -> Result<(), CliError> {
-    let finish = HostCommand::change("keep HAProxy's new files", step_words(&["finish"])).repeatable();
-    host.run_json::<IgnoredAny>(&finish, STEP_LIMIT).await.map(drop)
-}
-
-/// Passes HAProxy's words on unchanged. The hosts usually say the same, apart from their process ids.
-fn judge_check(cluster: &mut RolloutCluster, host: &Host, report: &CheckReport) -> Result<(), CliError> {
-    let complaints = report.messages.iter().filter(|line| !line.starts_with("[NOTICE]")).take(MESSAGES_MAX);
-    if !report.is_accepted {
-        let lines: Vec<&str> = complaints.map(String::as_str).collect();
-        let cause = format!("HAProxy refuses the files: {}", lines.join(" "));
-        return Err(host.error(CliErrorKind::Refused, cause, "correct them, and run the command again"));
-    }
-    for line in complaints.filter(|line| line.starts_with("[WARNING]")) {
-        let words = line.split_once(" : ").map_or(line.as_str(), |(_, words)| words);
-        cluster.page.warn(format!("HAProxy: {words}"));
-    }
-    Ok(())
-}
-
 /// Describes a host that may have the new files, with the command that goes back.
 fn way_back(host: &Host) -> String {
     let script = "vipctl host-haproxy restore && systemctl reload-or-restart haproxy";
@@ -351,26 +357,4 @@ fn way_back(host: &Host) -> String {
         "it may have the new files. Go back with: {}",
         host.line(&["sh", "-c", script].map(str::to_owned))
     )
-}
-
-async fn try_request(host: &Host, request: &str) -> Result<(), CliError> {
-    let mut shell = tokio::process::Command::new("sh");
-    shell.args(["-c", "--", request]).env("ADDRESS", &host.address).env("MEMBER", host.name.as_str());
-    let why = match timeout(TRY_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) => {
-            let said = String::from_utf8_lossy_owned(output.stderr);
-            let mut lines: Vec<&str> = said.lines().rev().take(TRY_LINES).collect();
-            lines.reverse();
-            format!("has failed with {}. {}", output.status, lines.join(" "))
-        }
-        Ok(Err(error)) => format!("cannot be run: {error}"),
-        Err(_) => format!("has not returned within {} s", TRY_TIMEOUT.as_secs()),
-    };
-    let cause = format!("the command of --try {}", why.trim_end());
-    Err(host.error(
-        CliErrorKind::Failed,
-        cause,
-        "correct the files or that command, and run the rollout again",
-    ))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use vipd_engine::decide::timing::SILENCE_GRACE;
+use vipd_engine::decide::timing::{REPORT_DEADLINE, SILENCE_GRACE};
 use vipd_model::{ObservedRoute, RouteKey, RoutingMode};
 use vipd_runtime::simulated::true_now;
 
@@ -137,7 +137,11 @@ impl World {
         let others = self.seats.iter().filter(|seat| seat.index != victim);
         let last_start = others.filter_map(|seat| Some(seat.process.as_ref()?.started)).max();
         let quarantine_ends = last_start.unwrap_or_default() + 2 * self.timing().0;
-        VERDICT_TAKES * u32::from(waits_for_verdict) + quarantine_ends.saturating_sub(true_now())
+        // A member has one report on its way to each other one. So a cut lasts until the report that it has lost is given up.
+        let cuts = (0..self.env.founders).filter_map(|seat| self.env.wires.last_disturbed(victim, seat));
+        let reports_resume = cuts.max().map_or_default(|at| at + REPORT_DEADLINE);
+        VERDICT_TAKES * u32::from(waits_for_verdict)
+            + quarantine_ends.max(reports_resume).saturating_sub(true_now())
     }
 
     /// Returns true if the owner may distrust its link to every member that it could ask about `silent`.

@@ -433,6 +433,10 @@ fn run_on(lab: &Lab, member: &str, line: &str, systemctl: &str) {
     assert!(output.status.success(), "{line}{}{}", text(&output.stdout), text(&output.stderr));
 }
 
+fn reload_by_hand() -> &'static str {
+    blocks(RELOAD, "console").into_iter().find(|block| block.contains("in-service --reloaded")).unwrap()
+}
+
 /// Plays `systemctl reload haproxy`, which does not wait for the new process.
 fn reload_command(member: &str) -> String {
     format!(r#"[ "$*" = "reload haproxy" ] && kill -USR2 "$(cat "$DIR/{member}/master.pid")""#)
@@ -446,7 +450,7 @@ fn a_reload_fails_no_request() {
     let owner = site.first_owner.as_str();
     write_config(&lab, owner, &replaced(recipe(FAILED_SERVERS), SERVERS[0].1, SERVERS[1].1));
     let reload = reload_command(owner);
-    site.assert_harmless("a reload", || run_on(&lab, owner, blocks(RELOAD, "console")[1], &reload));
+    site.assert_harmless("a reload", || run_on(&lab, owner, reload_by_hand(), &reload));
     site.wait_for_answer(8080, "green");
 }
 
@@ -477,7 +481,7 @@ fn the_gate_stops_at_a_refused_file() {
     site.assert_in_service();
 
     write_config(&lab, standby, sound);
-    run_on(&lab, standby, blocks(RELOAD, "console")[1], &reload_command(standby));
+    run_on(&lab, standby, reload_by_hand(), &reload_command(standby));
     assert!(!doctor_warns());
     lab.gauge_is(standby, "vipd_haproxy_cfg_loaded", Some("1"));
     lab.wait_for_status(&site.first_owner, "no warning", |status| status.warnings.is_empty());

@@ -519,3 +519,17 @@ async fn the_manuals_steps_for_a_stolen_key_revoke_first() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_refused_promotion_fails_only_if_the_member_does_not_vote() {
+    for (step, code) in [("cp voting status; exit 4", 0), ("exit 4", 1)] {
+        let machine = Machine::running().await;
+        let mut status: Value = serde_json::from_str(&machine.read("status")).unwrap();
+        machine.write("voting", &status);
+        status["members"][2]["voter"] = json!(false);
+        machine.write("status", &status);
+        machine.write("step", step);
+        let outcome = machine.run_with_ssh("sh edge/apply.sh");
+        assert!(outcome.code == code && outcome.calls[0].contains("member promote az-c"), "{}", outcome.said);
+    }
+}

@@ -89,8 +89,10 @@ pub(crate) async fn run(
         let scope = last_step.as_ref().map_or(LookScope::AllHosts, |step| LookScope::AfterStep(step, seen));
         *seen = site.look(wanted, scope, seen.done.clone()).await;
         hosts.iter().try_for_each(|host| host.check_fence())?;
-        if let Some(failure) = failure {
-            return Ok(failure);
+        if let Some((step, why)) = failure.take()
+            && !is_moot(&step, seen)
+        {
+            return Ok(ApplyEnd::Failed(step, why));
         }
         if let ClusterPhase::Running(view) = &mut seen.cluster {
             view.status.mark_stopping(|name| stopping.contains(name));
@@ -101,7 +103,7 @@ pub(crate) async fn run(
                 *wanted = site.wanted()?;
                 seen.done.push(step.clone());
                 last_step = result.is_ok().then(|| step.clone());
-                failure = result.err().map(|why| ApplyEnd::Failed(step, why));
+                failure = result.err().map(|why| (step, why));
             }
             // Only a look at all hosts may end the run.
             _ if last_step.is_some() => last_step = None,
@@ -109,4 +111,10 @@ pub(crate) async fn run(
             Err(obstacle) => return Ok(ApplyEnd::Stopped(obstacle)),
         }
     }
+}
+
+/// The cluster refuses to promote a voter. Just after the founding, a look can show one without its vote.
+fn is_moot(step: &ApplyStep, seen: &ClusterObservation) -> bool {
+    let ApplyStep::Promote(name) = step else { return false };
+    seen.members().iter().any(|member| member.name == *name && member.is_voter())
 }

@@ -90,6 +90,23 @@ words! {
 }
 
 impl ProblemKind {
+    /// Returns true if the remedy is a change of the settings or of the members.
+    pub fn concerns_settings(self) -> bool {
+        matches!(
+            self,
+            Self::SettingsDiffer
+                | Self::ConfigRefused
+                | Self::RestartNeeded
+                | Self::WrongAddress
+                | Self::NoRoutes
+                | Self::TableAbsent
+                | Self::SmallGroup
+                | Self::UnmanagedTable
+                | Self::PortUnbound
+                | Self::BackendUnchecked
+        )
+    }
+
     /// The kinds that make the cluster `degraded`.
     pub fn errors() -> impl Iterator<Item = Self> {
         Self::VARIANTS.iter().copied().filter(|kind| kind.severity() == ProblemSeverity::Error)

@@ -19,6 +19,7 @@ mod launch;
 mod model;
 mod parser;
 pub mod process;
+pub mod reload_note;
 mod response;
 pub mod rollout_summary;
 mod rules;

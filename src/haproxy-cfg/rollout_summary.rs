@@ -17,8 +17,6 @@ const USUAL_MAIN_FILE: &str = "etc/haproxy/haproxy.cfg";
 pub struct RolloutSummary {
     pub number: u64,
     pub undone: u64,
-    /// The user and the machine that have run the rollout, or taken it back.
-    pub operator: String,
     /// The host has files of its own, so it cannot be compared with the others.
     pub is_apart: bool,
     pub files: Vec<RolledOutFile>,

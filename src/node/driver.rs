@@ -50,7 +50,7 @@ use crate::rpc::http::MemberReadiness;
 use crate::rpc::status::LastMemberExit;
 use crate::rpc::status::{LocalHostInfo, StatusInputs};
 use crate::systemd::EventLoopCounter;
-use crate::timeline::{EventTimeline, OutageRecorder};
+use crate::timeline::{AbsenceRecorder, EventTimeline, OutageRecorder};
 use vipd_api::proto;
 use vipd_cloud_traits::Cloud;
 use vipd_config::{ActiveConfig, Config};
@@ -144,6 +144,7 @@ pub struct EngineDriver<C, N> {
     /// The verdict about the clients, since this member has become the owner.
     verdict_log: ChangeLogLimiter<&'static str>,
     outages: OutageRecorder,
+    absences: AbsenceRecorder,
     /// When the clients have to be judged again.
     verdict_due: vipd_model::Time,
     verdict_paused_until: vipd_model::Time,
@@ -253,6 +254,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             recent_choices: RecentMoveTargetChoices::default(),
             verdict_log: ChangeLogLimiter::default(),
             outages: OutageRecorder::default(),
+            absences: AbsenceRecorder::default(),
             verdict_due: clock::now(),
             verdict_paused_until: clock::now(),
             frozen_since: None,
@@ -506,7 +508,9 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
             }
             Effect::HoldElections(holds) => self.adapters.consensus.hold_elections(holds),
             Effect::ChangeMembership(change) => self.change_membership(change),
-            Effect::Respond(id, answer) => self.requests.answer(id, answer, &self.adapters.timeline),
+            Effect::Respond(id, answer) => {
+                self.requests.answer(id, answer, self.engine.ledger(), &self.adapters.timeline)
+            }
             Effect::Notify(notice) => self.on_notice(notice),
             Effect::Exit(exit) => self.exit = Some(exit),
         }
@@ -639,7 +643,7 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
                 None
             }
             DriverQuery::Request { operator, action, pause_policy, is_forced, wait, reply } => {
-                let id = self.requests.add(operator, &action, is_forced, reply);
+                let id = self.requests.add(operator, &action, is_forced, self.engine.ledger(), reply);
                 Some(Event::Requested(ControlRequest {
                     id,
                     action,

@@ -467,7 +467,11 @@ impl SharedRaftState {
         if now < self.quarantine.until() || !self.promise.lock().record_leader_death(term, now) {
             return;
         }
-        tracing::warn!(%term, %leader, "the owner's vipd has exited");
+        if self.nodes().get(&leader).is_some_and(|node| self.reports.has_announced_exit(&node.name)) {
+            tracing::info!(%term, %leader, "the owner's vipd has exited, as it had announced");
+        } else {
+            tracing::warn!(%term, %leader, "the owner's vipd has exited");
+        }
         self.forget_report_of(leader);
         // Cancel openraft's lease by faking a transfer from the dead leader to itself. The only effect is that openraft
         // permanently drops that leader's lease (openraft raft_core.rs, HandleTransferLeader). Naming this member as

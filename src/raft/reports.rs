@@ -160,6 +160,13 @@ impl MemberReportExchange {
         });
     }
 
+    pub(super) fn has_announced_exit(&self, name: &str) -> bool {
+        let received = self.received.borrow();
+        received
+            .iter()
+            .any(|(member, (_, report))| member.as_str() == name && (report.restarting || report.stopping))
+    }
+
     /// Drops the report of a member whose process has exited. The member counts as silent until its next report. If it
     /// is in fact still running, that report arrives within a second.
     pub(super) fn forget(&self, name: &str) {

@@ -133,7 +133,7 @@ async fn start_and_serve(
     daemon.consensus.send_replace(Some(found.consensus.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
     if !daemon.config.is_witness() {
-        tokio::spawn(Arc::clone(&host.doctor).watch_haproxy_cfg());
+        tokio::spawn(Arc::clone(&host.doctor).watch_haproxy_cfg(daemon.timeline.clone()));
     }
     tokio::spawn(daemon.watch_files(path.clone(), log, &found).run(
         hangup,

@@ -31,7 +31,7 @@ fn fault_01_a_killed_owner_is_replaced() {
 
 /// Asserts that the ledger, the waterfall of `history` and the metrics agree on each phase of a move.
 fn assert_phases_agree(lab: &Lab, owner: &str, moved: &Value) {
-    let waterfall = lab.ok(&["vipctl", owner, "--", "history", "-n", "1"]);
+    let waterfall = lab.ok(&["vipctl", owner, "--", "history", "-n", "1", "--details"]);
     let (_, metrics) = lab.get(owner, "127.0.0.1:9407", "/metrics").unwrap();
     let mut sum = 0.0;
     for phase in ["detect", "elect", "claim", "address", "route", "verify"] {

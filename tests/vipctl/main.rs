@@ -335,7 +335,7 @@ async fn a_transfer_without_an_answer_is_unknown_and_not_repeated() {
 async fn history_newest_first_with_a_waterfall_each() {
     let fake = Fake::new();
     let endpoint = fake.on_tcp().await;
-    let output = vipctl(&[&endpoint], &["history", "-n", "2"]).await;
+    let output = vipctl(&[&endpoint], &["history", "-n", "2", "--details"]).await;
     let lines: Vec<&str> = text(&output.stdout).lines().collect();
     let table = [
         "edge   seen by az-b",
@@ -364,7 +364,7 @@ async fn history_newest_first_with_a_waterfall_each() {
 
 #[tokio::test]
 async fn history_puts_other_entries_between_the_moves() {
-    use vipd_api::proto::{OperatorRequest, Outage, OutageCause, Reset};
+    use vipd_api::proto::{ClusterEvent, OperatorRequest, Outage, OutageCause, Reset};
     let fake = Fake::new();
     let at = |time: &str| format!("2026-11-22T{time}.000Z");
     let cause = |time, cause: &str, has_majority| OutageCause {
@@ -393,22 +393,32 @@ async fn history_puts_other_entries_between_the_moves() {
             operator: "alice (uid 0)".into(),
             command: "drain az-b".into(),
         }];
+        history.events = vec![ClusterEvent {
+            at: at("09:58:00"),
+            kind: "change".into(),
+            description: "HAProxy on az-a runs a new haproxy.cfg".into(),
+            operator: "bob".into(),
+            ..ClusterEvent::default()
+        }];
+        (history.outages_known_since, history.moves_left_out) = (Some(at("07:00:00")), 3);
         (history.known_since, history.entries_left_out) = (Some(at("08:00:00")), 2);
     });
     let endpoint = fake.on_tcp().await;
     let output = vipctl(&[&endpoint], &["history"]).await;
     let lines: Vec<&str> = text(&output.stdout).lines().skip(3).collect();
     let expected = [
-        "2026-11-22T10:10:00.000Z  reset       -     -        -        -  10 connections reset on az-b: the limit has passed",
-        "2026-11-22T10:00:00.000Z  switchover  az-b  az-a     8    63 ms  asked for",
-        "2026-11-22T09:59:59.000Z  request     -     -        -        -  drain az-b, by alice (uid 0)",
-        "2026-11-22T09:59:00.000Z  outage      -     -        -  140.0 s  until 2026-11-22T10:01:20.000Z: az-b is silent \
-         (seen by az-c, without a majority) (more below)",
-        "older entries left out: 2; vipctl history -n 0 shows all",
-        "outages, resets and requests are known since 2026-11-22T08:00:00.000Z",
+        "2026-11-22T10:10:00.000Z  reset       -     -        -      -  10 connections reset on az-b: the limit has passed",
+        "2026-11-22T10:00:00.000Z  switchover  az-b  az-a     8  63 ms  asked for",
+        "2026-11-22T09:59:59.000Z  request     -     -        -      -  drain az-b, by alice (uid 0)",
+        "2026-11-22T09:59:00.000Z  outage      -     -        -      -  2 min 20 s: az-b is silent (seen by az-c, without a \
+         majority) (more below)",
+        "2026-11-22T09:58:00.000Z  change      -     -        -      -  HAProxy on az-a runs a new haproxy.cfg, by bob",
+        "older entries left out: 5; vipctl history -n 0 shows all",
+        "outages are known since 2026-11-22T07:00:00.000Z, and the other entries since 2026-11-22T08:00:00.000Z",
     ];
-    assert_eq!(lines[..6], expected);
-    assert!(lines[9].ends_with(" refuses") && !lines[9].contains('\x1b'), "{lines:?}");
+    assert_eq!(lines[..7], expected);
+    assert!(lines[10].ends_with(" refuses") && !lines[10].contains('\x1b'), "{lines:?}");
+    assert_eq!(lines.len(), 11, "the phases need --details");
 
     let moves = json(&vipctl(&[&endpoint], &["history", "-o", "json"]).await);
     let timeline = json(&vipctl(&[&endpoint], &["history", "-o", "json", "--timeline"]).await);

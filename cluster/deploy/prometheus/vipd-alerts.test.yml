@@ -422,7 +422,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', reason: 'leader-lost', severity: 'info'}
             exp_annotations:
               summary: 'The VIP of vipd-edge failed over to az-b: leader-lost'
-              description: 'vipctl history shows the move and its phases.'
+              description: 'vipctl history --details shows the move and its phases.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
       - {eval_time: 30m, alertname: VipdFailedOver}
   - name: 'the fence stops a call'
@@ -570,7 +570,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', reason: 'health', severity: 'info'}
             exp_annotations:
               summary: 'The VIP of vipd-edge failed over to az-b: health'
-              description: 'vipctl history shows the move and its phases.'
+              description: 'vipctl history --details shows the move and its phases.'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
   - name: 'a leader has lost its majority'
     interval: 10s

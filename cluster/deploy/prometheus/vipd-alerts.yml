@@ -402,7 +402,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The VIP of {{ $labels.job }} failed over to {{ $labels.instance }}: {{ $labels.reason }}"
-          description: "vipctl history shows the move and its phases."
+          description: "vipctl history --details shows the move and its phases."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdReassigned
         # With zonal routing the failure of a follower is no move, so VipdFailedOver does not see it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::EngineDriver;
-use crate::rpc::status::ServiceVerdictDetails;
+use crate::rpc::status::ClusterObservation;
 use crate::timeline::{OUTAGE_MIN, ServiceFailure, ServiceObservation};
 use vipd_api::verdict::Verdict;
 use vipd_cloud_traits::Cloud;
@@ -41,19 +41,24 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         let has_majority = self.status_view().has_quorum();
         let is_leader = self.engine.raft().role == RaftRole::Leader;
         let judges = is_leader || !has_majority;
-        let judgement = judges.then(|| self.status_view().verdict_details());
+        let judgement = judges.then(|| self.status_view().observe());
         self.log_verdict(now, judgement.as_ref().map(|judgement| judgement.verdict));
-        let failure = judgement.and_then(|judgement| self.service_failure(now, judgement));
+        let failure = judgement.as_ref().and_then(|judgement| self.service_failure(now, judgement));
+        let answered_routes = judgement.as_ref().and_then(|judgement| judgement.answered_routes);
         let is_calm = judges && failure.is_none() && self.engine.ledger().is_in_sync();
         self.verdict_due = now + if is_calm { STEADY_VERDICT_INTERVAL } else { QUICK_VERDICT_INTERVAL };
         self.verdict_paused_until = now + clock::now().since(now) * VERDICT_PAUSE_FACTOR;
         let leader = self.engine.raft().leader_name().cloned();
         let leader_heard = if is_leader { None } else { self.adapters.consensus.last_append_at() };
         let leader_silence = leader_heard.map_or_default(|heard| now.since(heard));
-        let observation = ServiceObservation { has_majority, leader, leader_silence, failure };
-        self.outages.observe(
-            StepTime { time: now, wall: clock::wall() },
-            observation,
+        let observation =
+            ServiceObservation { has_majority, leader, leader_silence, failure, answered_routes };
+        let now = StepTime { time: now, wall: clock::wall() };
+        self.outages.observe(now, observation, &self.adapters.timeline);
+        self.absences.observe(
+            now,
+            judgement.map(|judgement| judgement.absent),
+            has_majority,
             &self.adapters.timeline,
         );
     }
@@ -87,14 +92,16 @@ impl<C: Cloud, N: VipInterface> EngineDriver<C, N> {
         self.engine.failing_since().into_iter().chain(self.frozen_since).min()
     }
 
-    fn service_failure(&self, now: Time, judgement: ServiceVerdictDetails) -> Option<ServiceFailure> {
-        let ServiceVerdictDetails { verdict, outage, failing_members } = judgement;
-        if verdict <= Verdict::Unknown {
-            return None;
-        }
+    fn service_failure(&self, now: Time, seen: &ClusterObservation) -> Option<ServiceFailure> {
+        let cause = seen.cause.clone()?;
         let first_sign =
-            failing_members.iter().filter_map(|member| self.first_sign_of_failure(now, member)).min();
-        Some(ServiceFailure { verdict, problem: outage?, first_sign: first_sign.unwrap_or(now) })
+            seen.failing_members.iter().filter_map(|member| self.first_sign_of_failure(now, member)).min();
+        Some(ServiceFailure {
+            verdict: seen.verdict.max(Verdict::Unknown),
+            cause,
+            first_sign: first_sign.unwrap_or(now),
+            is_fading: seen.verdict <= Verdict::Unknown && first_sign.is_none(),
+        })
     }
 
     /// When `member` began to fail by its own account, or else when it fell silent.

@@ -1,6 +1,6 @@
 //! The operators' requests that wait for the engine's answer. Those that may have changed something go into the timeline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
@@ -8,7 +8,8 @@ use crate::timeline::EventTimeline;
 use vipd_engine::decide::{
     ControlResponse, MembershipRequest, OperatorOrder, RequestId, RequestRefusal, RequestedAction,
 };
-use vipd_model::WallMs;
+use vipd_engine::ledger::Ledger;
+use vipd_model::{Name, WallMs};
 use vipd_runtime::clock;
 
 type OperatorReplySender = oneshot::Sender<Result<ControlResponse, RequestRefusal>>;
@@ -23,7 +24,22 @@ struct PendingOperatorRequest {
     at: WallMs,
     operator: String,
     command: String,
+    /// `None` for a request whose effect is not in the ledger when it is answered.
+    before: Option<OrderedState>,
     reply: OperatorReplySender,
+}
+
+/// What an order can change.
+#[derive(PartialEq, Eq)]
+struct OrderedState {
+    drained: BTreeSet<Name>,
+    is_paused: bool,
+}
+
+impl OrderedState {
+    fn of(ledger: &Ledger) -> Self {
+        Self { drained: ledger.drained.clone(), is_paused: ledger.paused.is_some() }
+    }
 }
 
 impl PendingOperatorRequests {
@@ -32,12 +48,16 @@ impl PendingOperatorRequests {
         operator: String,
         what: &RequestedAction,
         is_forced: bool,
+        ledger: &Ledger,
         reply: OperatorReplySender,
     ) -> RequestId {
         let id = RequestId(self.next_id);
         self.next_id += 1;
         let command = command_line(what) + if is_forced { " --force" } else { "" };
-        self.pending.insert(id, PendingOperatorRequest { at: clock::wall(), operator, command, reply });
+        let before = matches!(what, RequestedAction::Order(_) | RequestedAction::Transfer { .. })
+            .then(|| OrderedState::of(ledger));
+        self.pending
+            .insert(id, PendingOperatorRequest { at: clock::wall(), operator, command, before, reply });
         id
     }
 
@@ -45,13 +65,17 @@ impl PendingOperatorRequests {
         &mut self,
         id: RequestId,
         answer: Result<ControlResponse, RequestRefusal>,
+        ledger: &Ledger,
         timeline: &EventTimeline,
     ) {
-        let Some(PendingOperatorRequest { at, operator, command, reply }) = self.pending.remove(&id) else {
+        let Some(PendingOperatorRequest { at, operator, command, before, reply }) = self.pending.remove(&id)
+        else {
             return;
         };
         let is_without_effect = match &answer {
-            Ok(answer) => matches!(answer, ControlResponse::TransferPreview { .. }),
+            Ok(ControlResponse::Moved(_)) => false,
+            Ok(ControlResponse::TransferPreview { .. }) => true,
+            Ok(ControlResponse::Applied) => before == Some(OrderedState::of(ledger)),
             Err(refusal) => refusal.is_precondition(),
         };
         if !is_without_effect {

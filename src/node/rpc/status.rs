@@ -9,6 +9,7 @@ mod harm;
 mod history;
 mod hosts;
 mod members;
+mod observation;
 mod outage;
 mod ports;
 mod problems;
@@ -18,13 +19,14 @@ mod set_up;
 mod targets;
 pub mod unmanaged;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
 use self::clients::JudgedRoute;
 pub use self::history::move_to_proto;
 use self::members::ObservedMember;
+pub(crate) use self::observation::ClusterObservation;
 use crate::report::ReceivedReport;
 use vipd_api::problem::{ProblemKind, ProblemSeverity};
 use vipd_api::proto;
@@ -98,11 +100,9 @@ pub struct StatusInputs<'a> {
 
 /// What the clients get.
 #[derive(Debug)]
-pub(crate) struct ServiceVerdictDetails {
-    pub verdict: Verdict,
-    pub outage: Option<proto::Problem>,
-    /// The members to which the failing routes lead.
-    pub failing_members: BTreeSet<Name>,
+struct ServiceVerdictDetails {
+    verdict: Verdict,
+    outage: Option<proto::Problem>,
 }
 
 impl StatusInputs<'_> {
@@ -112,7 +112,8 @@ impl StatusInputs<'_> {
         let members = self.members();
         let vips = self.vip_routes();
         let of_members = self.member_problems(&members);
-        let ServiceVerdictDetails { verdict, outage, .. } = self.judge(&members, &vips, &of_members);
+        let ServiceVerdictDetails { verdict, outage } =
+            self.judge(&members, &self.judge_routes(&members, &vips, &of_members), &of_members);
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let mut status = proto::Status {
@@ -153,13 +154,7 @@ impl StatusInputs<'_> {
 
     #[cfg(test)]
     fn verdict(&self) -> Verdict {
-        self.verdict_details().verdict
-    }
-
-    /// The judgement about the clients costs less than the whole status.
-    pub(crate) fn verdict_details(&self) -> ServiceVerdictDetails {
-        let members = self.members();
-        self.judge(&members, &self.vip_routes(), &self.member_problems(&members))
+        self.observe().verdict
     }
 
     /// Explains a verdict other than `served`.
@@ -177,28 +172,18 @@ impl StatusInputs<'_> {
     fn judge(
         &self,
         members: &[ObservedMember<'_>],
-        vips: &[proto::VipRoutes],
+        routes: &[JudgedRoute<'_>],
         problems: &[proto::Problem],
     ) -> ServiceVerdictDetails {
         // A host outside the cluster receives no reports, so it cannot tell whether clients are served.
         if self.is_outside_cluster() {
-            return ServiceVerdictDetails {
-                verdict: Verdict::Unknown,
-                outage: None,
-                failing_members: BTreeSet::new(),
-            };
+            return ServiceVerdictDetails { verdict: Verdict::Unknown, outage: None };
         }
-        let routes = self.judge_routes(members, vips, problems);
         let worst = routes.iter().map(|route| route.verdict).max().unwrap_or(Verdict::Unknown);
-        let failing_members = routes.iter().filter_map(JudgedRoute::failing_member).collect();
         if worst <= Verdict::Unknown
             && let Some(unmanaged) = self.unmanaged_outage(members)
         {
-            return ServiceVerdictDetails {
-                verdict: Verdict::ProbablyNotServed,
-                outage: Some(unmanaged),
-                failing_members,
-            };
+            return ServiceVerdictDetails { verdict: Verdict::ProbablyNotServed, outage: Some(unmanaged) };
         }
         let may_be_outdated = self.engine.may_have_missed_a_move(self.has_quorum());
         let verdict = match worst {
@@ -211,11 +196,7 @@ impl StatusInputs<'_> {
             Verdict::NotServed if routes.iter().any(|route| route.verdict != worst) => Verdict::PartlyServed,
             _ => worst,
         };
-        ServiceVerdictDetails {
-            verdict,
-            outage: self.outage(members, &routes, problems, may_be_outdated),
-            failing_members,
-        }
+        ServiceVerdictDetails { verdict, outage: self.outage(members, routes, problems, may_be_outdated) }
     }
 
     fn state(&self, is_degraded: bool) -> ClusterState {

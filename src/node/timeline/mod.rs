@@ -1,14 +1,16 @@
-//! What has happened to the clients between the moves: outages, reset connections, and operators' requests
+//! What has happened between the moves: outages, absent members, changed files, reset connections, and operators' requests
 //! (docs/internals/decisions/0060).
 //!
 //! ```text
-//!   the driver's verdicts --> outages.rs --.                   .--> story.rs --> vipctl history
-//!   resets, requests ----------------------+--> EventTimeline -+
-//!   the other members <----> exchange.rs --'      (entries.rs)
+//!   the driver's looks --> outages.rs, absences.rs --.                   .--> story.rs, context.rs --> vipctl history
+//!   changes, resets, requests -----------------------+--> EventTimeline -+
+//!   the other members <--------------> exchange.rs --'      (entries.rs)
 //! ```
 //!
 //! Invariant: no decision depends on the timeline, and none of it reaches the Raft log or the disk.
 
+mod absences;
+mod context;
 mod entries;
 pub mod exchange;
 mod outages;
@@ -16,12 +18,15 @@ mod story;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 
+pub(crate) use self::absences::{AbsenceRecorder, MemberAbsence};
 use self::entries::{TimelineEvent, TimelineRecord, TimelineRecords};
-pub(crate) use self::outages::{OUTAGE_MIN, OutageRecorder, ServiceFailure, ServiceObservation};
+pub(crate) use self::outages::{OUTAGE_MIN, OutageRecorder, RouteShare, ServiceFailure, ServiceObservation};
 use vipd_api::proto;
-use vipd_model::{Name, WallMs};
+use vipd_model::{Name, WallMs, millis};
 use vipd_runtime::clock;
 
 /// This member's copy of the timeline. Cheap to clone.
@@ -58,15 +63,24 @@ impl EventTimeline {
         self.add(at, TimelineEvent::Request { operator, command });
     }
 
+    /// Records that this member's HAProxy now runs `files`. `operator` is empty unless a rollout has brought them.
+    pub fn record_change(&self, files: String, operator: String) {
+        self.add(clock::wall(), TimelineEvent::Change { files, operator });
+    }
+
+    fn has_open_span(&self, is_wanted: impl Fn(&TimelineRecord) -> bool) -> bool {
+        self.entries.borrow().spans().any(|(entry, span)| span.end.is_none() && is_wanted(entry))
+    }
+
     fn add(&self, at: WallMs, detail: TimelineEvent) -> TimelineRecord {
         let entry = TimelineRecord::new(at, self.me.clone(), detail);
         self.entries.send_if_modified(|entries| entries.add(entry.clone()));
         entry
     }
 
-    /// Ends each outage for which `end_of` returns a time, unless it has ended sooner.
-    fn end_outages(&self, end_of: impl Fn(&TimelineRecord, Option<WallMs>) -> Option<WallMs>) {
-        self.entries.send_if_modified(|entries| entries.end_outages(end_of));
+    /// Ends each entry for which `end_of` returns a time, unless it has ended sooner.
+    fn end_spans(&self, end_of: impl Fn(&TimelineRecord, Option<WallMs>) -> Option<WallMs>) {
+        self.entries.send_if_modified(|entries| entries.end_spans(end_of));
     }
 
     /// Two members have the same timeline if their digests are equal.
@@ -87,4 +101,8 @@ impl EventTimeline {
     pub(crate) fn add_to_history(&self, after: WallMs, limit: usize, history: &mut proto::History) {
         story::add_to_history(&self.entries.borrow(), after, limit, history);
     }
+}
+
+fn before(time: WallMs, span: Duration) -> WallMs {
+    WallMs(time.0.saturating_sub(millis(span)))
 }

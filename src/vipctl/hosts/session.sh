@@ -14,7 +14,7 @@ export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 state=${VIPCTL_ROOT:-}/run/vipctl
 # This directory has what must outlast a reboot.
 saved=${VIPCTL_ROOT:-}/var/lib/vipctl
-mkdir -p "$state" && session=$(mktemp -d "$state/session.XXXXXX") || exit 1
+mkdir -p -m 755 "$state" && session=$(mktemp -d "$state/session.XXXXXX") || exit 1
 pulse=''
 
 clean_up() {

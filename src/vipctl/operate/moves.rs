@@ -52,7 +52,7 @@ pub(crate) fn waterfall(m: &Move) -> String {
         return String::new();
     };
     let phases = [
-        ("detect", p.detect),
+        (if m.waited_for_majority { "waiting" } else { "detect" }, p.detect),
         ("elect", p.elect),
         ("claim", p.claim),
         ("address", p.address),

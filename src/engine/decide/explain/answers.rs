@@ -238,6 +238,14 @@ impl Engine {
         requests.chain(self.port_reachability.closed_since()).min()
     }
 
+    /// Returns true if the service's frontends have just answered clients, and none has failed most of its own.
+    pub fn answers_clients(&self) -> bool {
+        let recent = || {
+            self.service_frontends().map(|(_, frontend)| frontend.requests.within(RECOVERY_WINDOW, self.now))
+        };
+        recent().any(|tally| tally.answered > 0) && !recent().any(RequestTally::mostly_fails)
+    }
+
     /// Returns a service frontend that worked before HAProxy's last reload, and fails most requests since then.
     pub(crate) fn broken_by_reload(&self) -> Option<&String> {
         let mut frontends = self.service_frontends();

@@ -75,7 +75,9 @@ impl Engine {
         if limit_s > 0 && self.relay.has_outstayed_limit(self.now, me) {
             return format!("relay.limit_s ({limit_s} s) has passed since {me} lost the VIP");
         }
+        // Without the owner's report, nothing more is known.
         self.why_move_resets_connections(owner)
+            .filter(|_| self.peers.contains_key(owner))
             .unwrap_or_else(|| format!("{owner} has the VIP, and passes no packets on to {me}"))
     }
 

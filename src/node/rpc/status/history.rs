@@ -24,7 +24,10 @@ impl StatusInputs<'_> {
         let mut moves = self.moves(limit.saturating_add(1));
         let left_out = moves.split_off(limit.min(moves.len()));
         let after = left_out.first().and_then(|moved| WallMs::of_rfc3339(&moved.at)).unwrap_or_default();
-        let mut history = proto::History { moves, ..proto::History::default() };
+        let ledger = self.engine.ledger();
+        let hidden = (ledger.moves.len() + ledger.assignment.history.len()).saturating_sub(moves.len());
+        let moves_left_out = u32::try_from(hidden).unwrap_or(u32::MAX);
+        let mut history = proto::History { moves, moves_left_out, ..proto::History::default() };
         timeline.add_to_history(after, limit, &mut history);
         history
     }

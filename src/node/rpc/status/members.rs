@@ -186,7 +186,10 @@ impl<'a> StatusInputs<'a> {
             entry.relay = Some(with_relay_status(entry.relay.unwrap_or_default(), &m.forwarding, self.now));
         }
         if let Some(relay) = entry.relay.as_mut().filter(|relay| relay.ends_in_s.is_some()) {
-            relay.keep_with = self.move_back_command(name);
+            // The move back would put the owner's own connections under the same limit.
+            let saves_more =
+                self.counts.borrow().as_ref().is_some_and(|own| relay.connections > own.connections);
+            relay.keep_with = saves_more.then(|| self.move_back_command(name)).flatten();
         }
         if self.engine.is_owner() {
             entry.resets_connections =

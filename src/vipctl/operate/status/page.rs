@@ -40,7 +40,7 @@ pub(super) fn text(status: &Status) -> String {
     let problems = status.problem_details.clone();
     let mut page = width.paragraph("", &headline(status, width));
     page.push_str(&problem_lines(&problems, is_large(status), width));
-    if status.set_up_by_init && problems.iter().any(|problem| !problem.remedy.is_empty()) {
+    if status.set_up_by_init && problems.iter().any(|problem| problem.kind().concerns_settings()) {
         page.push_str(
             &width.paragraph(&format!("  {} ", tone(TextStyle::Dim, "note:")), CHANGES_GO_THROUGH_INIT),
         );

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use vipctl_admin_client::{GlobalArguments, VipctlAdminClient};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::{console, duration};
+use vipd_haproxy_cfg::reload_note::{NOTE_FILE, ReloadNote};
 
 pub(crate) use self::check::CheckReport;
 use self::file_set::read_if_present;
@@ -68,6 +69,11 @@ enum HostHaproxyStep {
     Reload {
         #[arg(long, value_name = "TIME", value_parser = duration::parse)]
         wait: Duration,
+        /// What HAProxy is going to run, for vipctl history
+        #[arg(long, requires = "operator")]
+        files: Option<String>,
+        #[arg(long)]
+        operator: Option<String>,
     },
     /// Put the files from before the unfinished rollout back
     Restore,
@@ -156,7 +162,11 @@ pub async fn run(global: &GlobalArguments, arguments: &HostHaproxyArguments) -> 
         HostHaproxyStep::Install { run } => {
             console::print_json(&FileTransaction::open()?.install(&layout().await?, &input()?, *run)?)
         }
-        HostHaproxyStep::Reload { wait } => console::print_json(&service::reload(*wait).await?),
+        HostHaproxyStep::Reload { wait, files, operator } => {
+            let note =
+                files.clone().zip(operator.clone()).map(|(files, operator)| ReloadNote { files, operator });
+            console::print_json(&reload(*wait, note).await?)
+        }
         HostHaproxyStep::Restore => console::print_json(&restore()?),
         HostHaproxyStep::Finish { run } => {
             let record = RolloutRecord {
@@ -202,6 +212,15 @@ async fn report(names: &[String]) -> Result<FilesReport, CliError> {
     Ok(report)
 }
 
+/// The note only adds a row to the history, so no reload fails for it.
+async fn reload(wait: Duration, note: Option<ReloadNote>) -> Result<ServiceReport, CliError> {
+    let path = Path::new("/").join(NOTE_FILE);
+    if let Some(note) = &note {
+        let _ = write_json(&path, note, 0o644);
+    }
+    service::reload(wait).await.inspect_err(|_| drop(std::fs::remove_file(&path)))
+}
+
 fn restore() -> Result<(), CliError> {
     let transaction = FileTransaction::open()?;
     transaction.restore()?;
@@ -229,12 +248,11 @@ async fn undo(global: &GlobalArguments, run: u64, operator: &str) -> Result<Undo
         }
         transaction.restore()?;
         // If this fails, the transaction stays open, and the next attempt reloads again.
-        service::reload(UNDO_LOAD_WAIT).await?;
+        let files = format!("the previous {} again, after --undo", transaction.names().join(", "));
+        reload(UNDO_LOAD_WAIT, Some(ReloadNote { files, operator: operator.to_owned() })).await?;
         transaction.note_taken_back()?;
     }
-    let recorded = HaproxyLayout::find()
-        .await
-        .and_then(|layout| HostRecords::read()?.go_back(run, operator.to_owned(), &layout));
+    let recorded = HaproxyLayout::find().await.and_then(|layout| HostRecords::read()?.go_back(run, &layout));
     tell_vipd(global).await;
     Ok(UndoReport { unrecorded: recorded.err().map(|error| error.cause) })
 }

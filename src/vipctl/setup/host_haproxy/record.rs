@@ -56,17 +56,12 @@ impl HostRecords {
     }
 
     /// Notes that the run `run` has been taken back.
-    pub(super) fn go_back(
-        mut self,
-        run: u64,
-        operator: String,
-        layout: &HaproxyLayout,
-    ) -> Result<(), CliError> {
+    pub(super) fn go_back(mut self, run: u64, layout: &HaproxyLayout) -> Result<(), CliError> {
         if self.changed_by.take_if(|changed_by| *changed_by == run).is_none() {
             return Ok(());
         }
         let undone = if self.current.number == run { run } else { self.previous.undone };
-        self.current = RolloutRecord { undone, operator, ..self.previous.clone() };
+        self.current = RolloutRecord { undone, ..self.previous.clone() };
         self.save(layout)
     }
 
@@ -87,7 +82,6 @@ impl RolloutRecord {
         RolloutSummary {
             number: self.number,
             undone: self.undone,
-            operator: self.operator.clone(),
             is_apart: self.is_apart || files.len() < self.files.len(),
             files,
             written_at: 0,

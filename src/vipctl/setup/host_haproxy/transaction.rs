@@ -84,9 +84,13 @@ impl FileTransaction {
         Ok(TransactionState::Unfinished.load()?.unwrap_or_default())
     }
 
+    pub(super) fn names(&self) -> Vec<String> {
+        self.files.iter().map(|file| file.name.clone()).collect()
+    }
+
     pub(super) fn report(self) -> Result<FinishedRun, CliError> {
         let obstacle = self.obstacle_to_restoring()?;
-        let names = self.files.into_iter().map(|file| file.name).collect();
+        let names = self.names();
         Ok(FinishedRun { number: self.run, description: self.description, names, obstacle })
     }
 

@@ -142,7 +142,8 @@ impl RolloutAction for HaproxyRollout {
         );
         host.run_json::<IgnoredAny>(&install.with_input(Rc::clone(&self.input)).repeatable(), STEP_LIMIT)
             .await?;
-        self.reload(host).await?;
+        let names = self.differing_names(host);
+        self.reload(host, (!names.is_empty()).then(|| format!("a new {}", names.join(", ")))).await?;
         self.await_vipds_checks(cluster, host).await?;
         gate::pass(cluster, Some(host), RELOAD_WAIT, &mut self.losses.after_reload(host)).await?;
         self.losses.note_passed(cluster, host)?;
@@ -284,11 +285,22 @@ impl HaproxyRollout {
         Err(CliError::new(CliErrorKind::Failed, cause, "make the change in the tool that manages them"))
     }
 
-    async fn reload(&self, host: &Host) -> Result<(), CliError> {
-        let wait = format!("{}ms", self.load_wait.as_millis());
-        let reload =
-            HostCommand::change("reload HAProxy", step_words(&["reload", "--wait", &wait])).repeatable();
+    /// `files` says for the history what HAProxy runs afterwards.
+    async fn reload(&self, host: &Host, files: Option<String>) -> Result<(), CliError> {
+        let mut words = step_words(&["reload", &format!("--wait={}ms", self.load_wait.as_millis())]);
+        if let Some(files) = files {
+            words.extend([format!("--files={files}"), format!("--operator={}", fence::operator_name())]);
+        }
+        let reload = HostCommand::change("reload HAProxy", words).repeatable();
         host.run_json::<IgnoredAny>(&reload, self.load_wait + STEP_LIMIT).await.map(drop)
+    }
+
+    /// Returns the names of the files that are new to `host`.
+    fn differing_names(&self, host: &Host) -> Vec<&str> {
+        let found = self.found.get(&host.name);
+        let differing =
+            self.digests.iter().filter(|(name, new)| found.is_some_and(|found| !found.has(name, new)));
+        differing.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Waits until vipd's checks have had the time to find a failure of the new process.
@@ -321,7 +333,8 @@ impl HaproxyRollout {
         let reload = host.line(&["systemctl", "reload", "haproxy"].map(str::to_owned));
         let detail = format!("it has its old files back, but HAProxy may still run the new ones: {reload}");
         cluster.page.set(host, HostOutcome::Unfinished, detail);
-        self.reload(host).await?;
+        self.reload(host, Some("the previous files again, because the rollout has failed".to_owned()))
+            .await?;
         cluster.page.set(host, HostOutcome::Restored, "HAProxy runs the old files");
         Ok(())
     }

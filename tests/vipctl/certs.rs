@@ -200,6 +200,12 @@ async fn what_is_taken_back_stands_in_one_list_that_vipd_takes() {
     refused(&["revoke", &file("none.pem")], 2, "none.pem").await;
     // What the list has may not be lost by a list that cannot be read.
     std::fs::write(dir.join("crl.pem"), "x").unwrap();
+    assert!(
+        json(&certs(dir, &["revoke", "-o", "json"]).await)["warnings"].to_string().contains("was garbled")
+    );
+    assert!(load("az-b").unwrap_err().to_string().contains("it is revoked"), "the record has the revocation");
+    std::fs::remove_file(dir.join("issued.list")).unwrap();
+    std::fs::write(dir.join("crl.pem"), "x").unwrap();
     refused(&["revoke", &file("az-c.pem")], 4, "crl.pem").await;
     assert_eq!(std::fs::read(dir.join("crl.pem")).unwrap(), b"x");
 }

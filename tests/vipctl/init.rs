@@ -17,6 +17,7 @@ mod directory;
 mod filter;
 mod hosts;
 mod keys;
+mod merges;
 mod record;
 mod rollout;
 mod sharing;
@@ -321,14 +322,14 @@ async fn init_considers_all_security_groups() {
         (web(), all(), vec![], false, true, ""),
         (web(), vec![rule("tcp", 0, 65535, "0.0.0.0/0"), tunnel()], vec![], false, true, ""),
         (vec![], all(), vec![], true, true, "az-a, az-b, az-c track"),
-        (vec![rule("tcp", 80, 80, "0.0.0.0/0")], all(), vec![], true, true, "probably hang"),
+        (vec![rule("tcp", 80, 80, "0.0.0.0/0")], all(), vec![], true, true, "may hang"),
         (
             vec![rule("udp", 80, 443, "0.0.0.0/0"), rule("tcp", 80, 443, "::/0")],
             all(),
             vec![],
             true,
             true,
-            "probably hang",
+            "may hang",
         ),
         (web(), [&halves[..], &[tunnel()]].concat(), all(), true, true, "of az-b, az-c track"),
         (

@@ -108,8 +108,10 @@ pub fn revoked(pem: &[u8]) -> Result<Vec<CrlEntry>, CertificateParseError> {
     let mut all = Vec::new();
     let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, PemObjectKind::List)?;
     for der in &lists {
-        let (_, list) =
-            CertificateRevocationList::from_der(der).map_err(|_| CertificateParseError::Garbled)?;
+        // A merge of two lists can leave a whole one, followed by a part of the other.
+        let Ok(([], list)) = CertificateRevocationList::from_der(der) else {
+            return Err(CertificateParseError::Garbled);
+        };
         all.extend(list.iter_revoked_certificates().map(|one| CrlEntry {
             serial: one.raw_serial().to_vec(),
             at: wall(one.revocation_date.timestamp()),

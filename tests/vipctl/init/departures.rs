@@ -75,9 +75,16 @@ async fn a_joining_host_starts_without_revoked_members() {
 #[tokio::test]
 async fn a_lost_list_is_not_replaced_by_a_newer_empty_one() {
     let machine = Machine::with_group().await;
-    machine.edit_and_init(AZ_C, AZ_D).await;
+    machine.vipctl("certs issue operator carol --dir edge --out keys");
+    machine.vipctl("certs revoke operator carol --dir edge");
+    machine.plan("", "").await;
     let before = number(&machine.bundle("az-a").crl);
+    let entries = || revoked(machine.bundle("az-a").crl.as_bytes()).unwrap().len();
     machine.shell("rm edge/crl.pem");
+    machine.plan("", "").await;
+    assert_eq!(entries(), 1, "the record has the revocation");
+
+    machine.shell("rm edge/crl.pem; sed -i /^#revoked/d edge/issued.list");
     machine.plan("", "").await;
     assert!(number(&machine.bundle("az-a").crl) < before);
 }

@@ -87,6 +87,8 @@ async fn a_certificate_that_a_revocation_has_missed_gets_a_warning() {
     let warnings = async || machine.plan("", "").await["warnings"].to_string();
     assert!(!warnings().await.contains("carol"), "a later certificate is meant to be valid");
 
+    // Only the list knows a revocation by 0.12, and it names no holder.
+    machine.shell("sed -i /^#revoked/d edge/issued.list");
     machine.shell("tail -n 1 other/issued.list | sed -E 's/ 2[0-9]{3}-/ 2020-/' >>edge/issued.list");
     assert!(warnings().await.contains("run vipctl certs revoke operator carol --dir edge"));
     machine.vipctl("certs revoke operator carol --dir edge");

@@ -5,6 +5,7 @@ pub(crate) mod files;
 pub(crate) mod init;
 mod issue;
 pub(crate) mod record;
+pub(crate) mod revocation_list;
 pub(crate) mod revoke;
 mod show;
 

@@ -1,7 +1,6 @@
 //! `vipctl certs revoke`
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,22 +10,23 @@ use serde::Serialize;
 use vipctl_common::cluster_dir::has_run_in;
 use vipctl_common::console::OutputFormat;
 use vipctl_common::error::{CliError, CliErrorKind};
+use vipctl_common::render;
 use vipctl_common::shell::shell_word;
-use vipctl_common::{new_file, render};
 use vipd_runtime::clock::wall;
-use vipd_transport::tls::{CrlEntry, describe, describe_lists, revoked};
+use vipd_transport::tls::{CrlEntry, describe};
 
 use super::ca::CertificateAuthority;
 use super::files::{CRL, days_left, failed, moment};
 use super::record::{IssuedCertificate, IssuedCertificateRegistry};
+use super::revocation_list::RevocationListFile;
 
 const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 
 /// Revoke certificates: writes crl.pem, for the members' tls.crl
 ///
-/// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
-/// list. A member that loads the list rejects the revoked certificates, closes their open connections at once, and
-/// passes the list on to the other members. A holder who still needs access needs a new certificate.
+/// Name a holder to revoke all certificates that the holder has got so far, also from a colleague's copy of the directory.
+/// Earlier revocations stay in the list. A member that loads the list rejects the revoked certificates, closes their open
+/// connections at once, and passes the list on to the other members. A holder who still needs access needs a new certificate.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -55,18 +55,25 @@ struct CertsRevokeOutput {
 pub(crate) fn run(arguments: &CertsRevokeArguments, output: OutputFormat) -> Result<ExitCode, CliError> {
     let dir = &arguments.dir;
     let ca = CertificateAuthority::read(dir)?;
-    let record = IssuedCertificateRegistry::read(dir, &ca.certificate)?;
+    let mut record = IssuedCertificateRegistry::read(dir, &ca.certificate)?;
+    let mut file = RevocationListFile::read(dir, &record)?;
     let leaves = match &arguments.files[..] {
         [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
-            of_holder(&record, &format!("{} {}", role.display(), name.display()), dir)?
+            let holder = format!("{} {}", role.display(), name.display());
+            let leaves = of_holder(&record, &holder, dir)?;
+            record.revoke_holder(&holder);
+            leaves
         }
         files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
     };
-    let all = extend_list(&ca, dir, &leaves)?;
+    let warning_of_loss = file.warning_of_loss();
+    record.revoke_certificates(&leaves);
+    file.sign(&ca, &mut record)?;
+    let all = file.entries();
     let overlooked: BTreeSet<String> = record
         .certificates()
         .iter()
-        .filter(|one| is_overlooked(one, &leaves, &all))
+        .filter(|one| is_overlooked(one, &leaves, all))
         .filter_map(IssuedCertificate::holder)
         .collect();
     let dir_word = shell_word(&dir.to_string_lossy());
@@ -75,7 +82,11 @@ pub(crate) fn run(arguments: &CertsRevokeArguments, output: OutputFormat) -> Res
         cluster: ca.certificate.cluster.as_ref().map(ToString::to_string),
         revoked: leaves.iter().map(|leaf| leaf.identity.clone()).collect(),
         certificates: all.len(),
-        warnings: overlooked.iter().map(|holder| overlooked_warning(holder, &dir_word)).collect(),
+        warnings: overlooked
+            .iter()
+            .map(|holder| overlooked_warning(holder, &dir_word))
+            .chain(warning_of_loss)
+            .collect(),
     };
     output.print(&list, || summary(&list, &leaves, dir))?;
     Ok(ExitCode::SUCCESS)
@@ -91,23 +102,6 @@ fn is_overlooked(one: &IssuedCertificate, leaves: &[IssuedCertificate], all: &[C
     is_valid && leaves.iter().any(|leaf| leaf.identity == one.identity)
 }
 
-/// Signs the list in `dir` again, with `leaves` added. Returns all its entries.
-pub(crate) fn extend_list(
-    ca: &CertificateAuthority,
-    dir: &Path,
-    leaves: &[IssuedCertificate],
-) -> Result<Vec<CrlEntry>, CliError> {
-    let path = dir.join(CRL);
-    let mut all = entries(&path)?;
-    for leaf in leaves {
-        if !leaf.is_among(&all) {
-            all.push(CrlEntry { serial: leaf.serial.clone(), at: wall() });
-        }
-    }
-    write_list(ca, &path, all.clone())?;
-    Ok(all)
-}
-
 fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -> String {
     let holders: BTreeSet<&String> = list.revoked.iter().collect();
     let mut lines = Vec::new();
@@ -119,9 +113,6 @@ fn summary(list: &CertsRevokeOutput, leaves: &[IssuedCertificate], dir: &Path) -
             let until = leaf.lifetime.until.rfc3339();
             format!("  valid from {from} until {until}, serial {}", leaf.serial_text())
         }));
-    }
-    if !leaves.is_empty() {
-        lines.push("If a colleague has issued a later certificate, pull, and revoke again".to_owned());
     }
     lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
@@ -194,30 +185,6 @@ fn entry(one: CrlEntry) -> RevokedCertParams {
     }
 }
 
-/// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
-/// would lose revocations.
-pub(crate) fn entries(path: &Path) -> Result<Vec<CrlEntry>, CliError> {
-    let refused =
-        |why: String, next| CliError::new(CliErrorKind::Refused, format!("{}: {why}", path.display()), next);
-    let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
-                  only if it never was a revocation list";
-    match vipd_config::file::read(path) {
-        Ok(pem) => revoked(&pem).map_err(|error| refused(error.to_string(), broken)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(refused(error.to_string(), "let this user read the file; do not move it away")),
-    }
-}
-
-/// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
-fn write_list(ca: &CertificateAuthority, path: &Path, all: Vec<CrlEntry>) -> Result<(), CliError> {
-    // CRL numbers must increase (RFC 5280, section 5.2.3). Of two lists with the same entries, a member keeps the one with the
-    // higher number. The time orders even the lists of two copies of the directory. The old number counts too, because this
-    // clock may be behind.
-    let old = describe_lists(&vipd_config::file::read(path).unwrap_or_default()).unwrap_or_default();
-    let number = old.iter().filter_map(|list| list.number?.checked_add(1)).fold(wall().0, u64::max);
-    new_file::replace(path, sign(ca, number, all)?.as_bytes(), 0o644, None)
-}
-
 /// Signs a list without entries. Its number is low, so that a member which has a later list does not keep this one too.
 pub(crate) fn empty_list(ca: &CertificateAuthority) -> Result<String, CliError> {
     sign(ca, 1, Vec::new())
@@ -237,7 +204,7 @@ pub(crate) fn list_without_members(
     if of_members.is_empty() { Ok(None) } else { sign(ca, 0, others).map(Some) }
 }
 
-fn sign(ca: &CertificateAuthority, number: u64, all: Vec<CrlEntry>) -> Result<String, CliError> {
+pub(crate) fn sign(ca: &CertificateAuthority, number: u64, all: Vec<CrlEntry>) -> Result<String, CliError> {
     let list = CertificateRevocationListParams {
         this_update: moment(wall()),
         next_update: moment(ca.certificate.lifetime.until),

@@ -67,6 +67,14 @@ impl HostDepartures {
             }
             departures.record(host, pki);
         }
+        // A colleague who did not know of a departure may have renewed that member since.
+        for HostDeparture { name, .. } in
+            departures.all.iter().filter(|former| blueprint.host(&former.name).is_none())
+        {
+            if pki.has_valid_certificate(name) {
+                departures.revoked.push((name.clone(), pki.revoke(name)?));
+            }
+        }
         Ok(departures)
     }
 

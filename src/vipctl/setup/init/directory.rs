@@ -58,6 +58,13 @@ impl InitOutputDirectory {
         let ca = files::pem(dir, CA_CERT)?;
         let crl = files::pem(dir, CRL)?;
         let pki = ClusterPki::open(dir, &run.setup.blueprint.cluster)?;
+        if let Some(why) = pki.why_list_is_outdated() {
+            return Err(CliError::new(
+                CliErrorKind::Refused,
+                why,
+                format!("put ca.key beside ca.pem, and {init}"),
+            ));
+        }
         let mut bundles = BTreeMap::new();
         for name in run.setup.blueprint.hosts.iter().map(|host| &host.name) {
             let bundle = read_bundle(dir, name).filter(|bundle: &InstallBundle| {

@@ -2,7 +2,7 @@
 //!
 //! | file | made |
 //! |---|---|
-//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list grows when a host leaves |
+//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too. The list is signed again when `issued.list` has more revocations |
 //! | `group.toml` | once. The operator edits it, and options add to it |
 //! | `.gitignore`, `.gitattributes` | once. Each run adds the lines that they lack |
 //! | `apply.sh`, `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `issued.list`, `revisions`, `state/` | by each run |
@@ -30,6 +30,9 @@ use crate::certs::init;
 
 pub(super) const DEFAULT_CLUSTER: &str = "edge";
 
+const MERGED_BY_LINES: [&str; 4] =
+    ["issued.list merge=union", "crl.pem merge=union", "revisions merge=union", "aws.added merge=union"];
+
 /// Returns the cluster's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
 pub(super) fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, CliError> {
     if has_ca(dir) {
@@ -56,12 +59,19 @@ pub(super) fn pki(dir: &Path, cluster: &Name, description: &str) -> Result<Clust
         "# A shell cannot read a script with CRLF.",
         &["* text=auto eol=lf"],
     )?;
+    add_lines(
+        &dir.join(".gitattributes"),
+        "# A merge keeps the lines of both sides. vipctl init then signs crl.pem again.",
+        &MERGED_BY_LINES,
+    )?;
     if !has_ca(dir) {
         // A CA without this file would pass for that of a running cluster.
         write_description(dir, description)?;
         init::create(dir, cluster, init::CA_DAYS)?;
     }
-    ClusterPki::open(dir, cluster)
+    let mut pki = ClusterPki::open(dir, cluster)?;
+    pki.update_list()?;
+    Ok(pki)
 }
 
 /// Writes `text` to `group.toml`, unless the file has it already.
@@ -73,6 +83,16 @@ pub(super) fn write_description(dir: &Path, text: &str) -> Result<(), CliError> 
         return Ok(());
     }
     replace(&path, text.as_bytes(), 0o644, None)
+}
+
+/// Returns true if a bundle has another revocation list than the directory.
+pub(super) fn has_new_list(dir: &Path, blueprint: &ClusterBlueprint) -> Result<bool, CliError> {
+    let list = pem(dir, CRL)?;
+    Ok(blueprint
+        .hosts
+        .iter()
+        .filter_map(|host| read_bundle(dir, &host.name))
+        .any(|bundle| bundle.crl != list))
 }
 
 /// Writes a bundle for each host, and deletes those of former hosts. `first` is the oldest known configuration.

@@ -24,7 +24,7 @@ const ALL_PORTS: RangeInclusive<u16> = 0..=u16::MAX;
 /// The source ports of clients. A NAT gateway uses this whole range.
 const CLIENT_PORTS: RangeInclusive<u16> = 1024..=u16::MAX;
 
-const RISK: &str = "so open connections probably hang when the VIP moves. Test a move with vipctl drill, and see \
+const RISK: &str = "so open connections may hang when the VIP moves. Test a move with vipctl drill, and see \
                     docs/REQUIREMENTS.md, \"Security groups\"";
 
 #[derive(Serialize)]

@@ -17,7 +17,7 @@ use super::added::{self, AwsProvisioningState};
 use super::departures::HostDeparture;
 use super::setup::{ClusterSetup, add};
 use super::{directory, script, takeover};
-use crate::certs::files::{CRL, make_dir};
+use crate::certs::files::make_dir;
 
 const FIRST: &str = "state/first.json";
 
@@ -25,8 +25,8 @@ const FIRST: &str = "state/first.json";
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct InitRunRecord {
     pub setup: ClusterSetup,
-    /// The checksum of the revocation list.
-    pub crl: u32,
+    /// Always 0. Earlier releases open no directory without it.
+    crl: u32,
     /// `None` in a record of version 0.11 or older.
     pub departures: Option<Vec<HostDeparture>>,
     /// Earlier configurations whose resources remain in AWS until `aws.sh --prune` has run.
@@ -35,10 +35,8 @@ pub(super) struct InitRunRecord {
 }
 
 impl InitRunRecord {
-    pub(super) fn new(dir: &Path, setup: ClusterSetup) -> Self {
-        let list = vipd_config::file::read_to_string(dir.join(CRL)).unwrap_or_default();
-        let crl = crc32fast::hash(list.replace('\r', "").as_bytes());
-        Self { setup, crl, departures: None, earlier: Vec::new() }
+    pub(super) fn new(setup: ClusterSetup) -> Self {
+        Self { setup, crl: 0, departures: None, earlier: Vec::new() }
     }
 
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, CliError> {
@@ -93,7 +91,7 @@ impl InitHistory {
         let Some(listed) = listed else { return };
         // Without a record, `init` would assume that a host in the arguments is a member already.
         if self.is_adopted && listed.blueprint.hosts != now.blueprint.hosts {
-            self.last = Some(InitRunRecord::new(dir, listed.clone()));
+            self.last = Some(InitRunRecord::new(listed.clone()));
         }
         // The operator has deleted these from the file and named them again, as after the loss of a majority.
         let named_again =
@@ -109,19 +107,14 @@ impl InitHistory {
     }
 
     /// Returns the record of this run.
-    pub(super) fn next(
-        &self,
-        dir: &Path,
-        setup: ClusterSetup,
-        departures: Vec<HostDeparture>,
-    ) -> InitRunRecord {
+    pub(super) fn next(&self, setup: ClusterSetup, departures: Vec<HostDeparture>) -> InitRunRecord {
         let mut earlier = Vec::new();
         if let Some(last) = &self.last {
             earlier.clone_from(&last.earlier);
             add(&mut earlier, std::slice::from_ref(&last.setup));
             earlier.retain(|old| !script::covers(&setup, old));
         }
-        InitRunRecord { departures: Some(departures), earlier, ..InitRunRecord::new(dir, setup) }
+        InitRunRecord { departures: Some(departures), earlier, ..InitRunRecord::new(setup) }
     }
 
     /// Records `run`. Call this last, so that the next run repeats an interrupted one.

@@ -78,11 +78,13 @@ pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, 
     let departures = HostDepartures::revoke(&mut pki, &history, &setup.blueprint, dir_word)?;
     let keys = ProvisionedKeys::provide(&mut pki, &setup.blueprint, &history, &renewals)?;
     warnings.extend([departures.warnings, keys.warnings.clone(), pki.overlooked(dir_word)].concat());
+    warnings.extend(pki.list_warning.take());
     let changes = last.map_or_default(|last| description::changes(last, &setup));
-    let run = history.next(dir, setup, departures.all);
+    let run = history.next(setup, departures.all);
     added::update(dir, &run.setup, history.provided.as_ref())?;
     files::write_description(dir, &text)?;
     let revisions = revisions::update(dir, last.is_none() || !changes.is_empty(), &run.setup)?;
+    let has_new_list = files::has_new_list(dir, &run.setup.blueprint)?;
     files::write_bundles(&pki, &run, &keys, history.first.as_ref(), &revisions)?;
     pki.write_record()?;
     files::write_scripts(dir, &run, owner.as_ref())?;
@@ -96,7 +98,8 @@ pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, 
         haproxy_filter: (!filter.lines.is_empty()).then(|| filter.lines.join("\n")),
         is_repetition: changes.is_empty()
             && keys.issued.is_empty()
-            && history.last.as_ref().is_some_and(|last| last.crl == run.crl),
+            && history.last.is_some()
+            && !has_new_list,
         changes,
         issued: &keys.issued,
         keyless: keys.keyless(&run.setup.blueprint),

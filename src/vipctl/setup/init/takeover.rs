@@ -69,13 +69,10 @@ fn is_listed(old: &BlueprintHost, setup: &ClusterSetup) -> bool {
 /// `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: ClusterSetup) -> InitRunRecord {
     let bundle = setup.blueprint.hosts.iter().find_map(|host| directory::read_bundle(dir, &host.name));
-    InitRunRecord::new(
-        dir,
-        ClusterSetup {
-            blueprint: bundle.map_or_else(|| setup.blueprint.clone(), |bundle| bundle.blueprint),
-            ..setup
-        },
-    )
+    InitRunRecord::new(ClusterSetup {
+        blueprint: bundle.map_or_else(|| setup.blueprint.clone(), |bundle| bundle.blueprint),
+        ..setup
+    })
 }
 
 pub(super) fn delete_old_files(dir: &Path) {

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::certs::ca::CertificateAuthority;
     use crate::certs::record::IssuedCertificate;
-    use crate::certs::{files, init, revoke};
+    use crate::certs::{init, revoke};
 
     /// Each file is damaged at its start, and longer than a PEM file of the operator may be.
     #[test]
@@ -131,8 +131,8 @@ mod tests {
         let alice =
             CertificateIdentity { cluster, role: AccessRole::Operator, name: "alice".parse().unwrap() };
         let alice = IssuedCertificate::in_pem(ca.issue(&alice, None).unwrap().cert.as_bytes()).unwrap();
-        revoke::extend_list(&ca, pki.path(), std::slice::from_ref(&alice)).unwrap();
-        let stricter = std::fs::read_to_string(pki.path().join(files::CRL)).unwrap();
+        let entry = vipd_transport::tls::CrlEntry { serial: alice.serial.clone(), at: alice.issued_at() };
+        let stricter = revoke::sign(&ca, 2, vec![entry]).unwrap();
         let bundled = revoke::empty_list(&ca).unwrap();
         let kept = format!("{}{}{stricter}", bundled.replace('A', "?"), "\n".repeat(1 << 20));
 

@@ -49,6 +49,15 @@ pub(crate) fn is_not_tcp(address: &str) -> bool {
         || (!prefix.is_empty() && OTHER_PREFIXES.iter().any(|other| prefix.starts_with(other)))
 }
 
+/// Returns true for a host name without a prefix such as `ipv4@`. A lone variable may be an address, so it is none.
+pub(crate) fn has_open_family(address: &str) -> bool {
+    let (prefix, plain) = split_prefix(address);
+    let host = plain.rsplit_once(':').map_or(plain, |(host, _)| host).trim_matches(['[', ']']);
+    let is_literal =
+        matches!(host, "" | "*") || [plain, host].iter().any(|text| text.parse::<IpAddr>().is_ok());
+    !is_literal && !host.starts_with('$') && !prefix.ends_with(['4', '6'])
+}
+
 fn split_prefix(address: &str) -> (&str, &str) {
     address.trim_prefix("stream+").split_once('@').unwrap_or(("", address))
 }

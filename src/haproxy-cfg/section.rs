@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::address::is_not_tcp;
+use crate::address::{has_open_family, is_not_tcp};
 use crate::bind::SectionBinds;
 use crate::response::{HaproxyLocalResponse, is_close};
 use crate::rules::{AclCriterion, BackendFallbackRule, FallbackTarget, RuleServerCondition};
@@ -112,6 +112,9 @@ impl CfgSection {
         if is_not_tcp(address) {
             // The option means nothing to a Unix socket, so it cannot be lacking.
             server.user_timeout = None;
+        } else if has_open_family(address) {
+            // HAProxy stores the option only if it knows the address family while it parses the line (2.4 to 3.5).
+            server.user_timeout = Some(None);
         }
         if server.is_backup == Some(true) {
             self.proxy.backup_names.insert(name.to_owned());

@@ -99,7 +99,7 @@ impl<'a> WatchedBackend<'a> {
             lacking.push(("on-marked-down shutdown-sessions", self.name));
         }
         if self.backend.settings.mode == Some(ProxyMode::Tcp) && servers().any(may_hang) {
-            lacking.push(("tcp-ut 20s on each server line (not on default-server)", self.name));
+            lacking.push(("tcp-ut 20s on each server line (not on default-server, and a host name needs ipv4@ before it)", self.name));
         }
         if self.backend.settings.mode != Some(ProxyMode::Http) {
             return lacking;

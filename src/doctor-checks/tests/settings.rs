@@ -68,17 +68,20 @@ fn only_a_lacking_setting_is_named() {
 #[test]
 fn each_tcp_server_needs_a_user_timeout() {
     for (lines, is_lacking) in [
-        ("server a a:1 tcp-ut 20s;server-template b 2 b:1 tcp-ut 5000 backup", false),
-        ("server a a:1", true),
-        ("server a a:1 tcp-ut 20s;server b b:1 backup", true),
-        ("default-server tcp-ut 20s;server a a:1", true),
-        ("server a a:1 tcp-ut 0", true),
-        ("server a a:1 tcp-ut 1h", true),
-        ("server a a:1 tcp-ut \"$LIMIT\"", false),
+        ("server a ipv4@a:1 tcp-ut 20s;server-template b 2 10.0.0.2:1 tcp-ut 5000 backup", false),
+        ("server a ipv4@a:1", true),
+        ("server a ipv4@a:1 tcp-ut 20s;server b 10.0.0.2:1 backup", true),
+        ("default-server tcp-ut 20s;server a ipv4@a:1", true),
+        ("server a ipv4@a:1 tcp-ut 0", true),
+        ("server a db.example.com:1 tcp-ut 20s", true),
+        ("server-template a 2 db-${ZONE}.example.com tcp-ut 20s", true),
+        ("server a [fd00::1]:1 tcp-ut 20s;server b ipv6@b:1 tcp-ut 20s;server c ${DB}:1 tcp-ut 20s", false),
+        ("server a ipv4@a:1 tcp-ut 1h", true),
+        ("server a ipv4@a:1 tcp-ut \"$LIMIT\"", false),
         ("server a /run/pgbouncer.sock", false),
-        ("mode http;server a a:1", false),
-        ("mode log;server a a:1", false),
-        ("server a a:1 tcp-ut 20s;backend optional;server b b:1", false),
+        ("mode http;server a ipv4@a:1", false),
+        ("mode log;server a ipv4@a:1", false),
+        ("server a ipv4@a:1 tcp-ut 20s;backend optional;server b 10.0.0.2:1", false),
     ] {
         let found = lacking(&format!("backend application;{lines}").replace(';', "\n"), "30");
         assert_eq!(found.contains("tcp-ut"), is_lacking, "{lines}: {found}");

@@ -86,6 +86,37 @@ fn a_pool_leaves_an_old_worker_that_has_lost_its_server() {
     }
 }
 
+/// Starts a site whose primary has `line` as its server line, in which `NAME` stands for a host name and its port.
+fn start_with_name<'a>(lab: &'a Lab, line: &str) -> Site<'a> {
+    let (_, port) = SERVERS[0].2.split_once(':').unwrap();
+    let named = replaced(line, "NAME", &format!("localhost:{port}"));
+    let resolvers = "resolvers vpc\n    nameserver one 127.0.0.1:9\n    hold timeout 1h\n    hold other 1h\n    hold refused 1h\n";
+    let database = replaced(
+        recipe("A database"),
+        "    server db-1 10.0.1.30:5432",
+        &format!("    # 10.0.1.30:5432\n    {named}"),
+    );
+    start(lab, &(database + resolvers))
+}
+
+#[test]
+#[ignore = "release: it waits 20 seconds for tcp-ut"]
+fn a_host_name_needs_its_family() {
+    let cases = [
+        ("rcpname", "server db-1 NAME resolvers vpc resolve-prefer ipv4", false),
+        ("rcpfamily", "server db-1 ipv4@NAME resolvers vpc", true),
+        ("rcptemplate", "server-template db- 1 ipv4@NAME resolvers vpc", true),
+    ];
+    for (name, line, is_in_force) in cases {
+        let lab = lab(name);
+        let site = start_with_name(&lab, line);
+        let (_, findings) = lab.vipctl_json(&site.first_owner, &["doctor"]);
+        assert_eq!(findings.to_string().contains("lacks tcp-ut 20s"), !is_in_force, "{line}: {findings}");
+        let [mut querying, ..] = lose_the_path(&site);
+        assert_eq!(querying.is_closed_within(CLOSING_TIME), is_in_force, "{line}");
+    }
+}
+
 #[test]
 #[ignore = "release: it waits 20 seconds for tcp-ut"]
 fn a_pool_hangs_with_the_timeout_in_default_server() {

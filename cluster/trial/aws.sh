@@ -287,6 +287,14 @@ start_host() {
     aws ec2 start-instances --instance-ids "$(instance_of "$1")"
 }
 
+# change_type MEMBER TYPE
+change_type() {
+    stop_host "$1"
+    aws ec2 wait instance-stopped --instance-ids "$(instance_of "$1")"
+    aws ec2 modify-instance-attribute --instance-id "$(instance_of "$1")" --instance-type "Value=$2"
+    start_host "$1"
+}
+
 # Keeps the evidence of a host that the step is going to lose, and sets `lost` for the functions below.
 prepare_to_lose() {
     lost="$(instance_of "$1")"

@@ -69,6 +69,7 @@ shutdown_wait_s() { sed -n 's/^shutdown_wait_s = //p' "/dev/shm/$id/az-a/vipd.to
 stop_host() { lab shut-down "$1"; }
 start_host() { lab heal "$1" && lab start "$1"; }
 reboot_host() { stop_host "$1" && sleep 2 && start_host "$1"; }
+change_type() { reboot_host "$1"; }
 power_off() { lab cut "$1" && lab kill "$1"; }
 crash_host() { power_off "$1" && sleep 5 && start_host "$1"; }
 prepare_to_lose() { :; }

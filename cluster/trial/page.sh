@@ -5,6 +5,7 @@
 ROWS="\
 boot|boot|The hosts boot, form a cluster, and pass \`vipctl doctor\` with its dry runs|no \`fail\`
 tracked|tracked|**Open connections survive a move behind a security group that tracks them**|none breaks
+tracked-second|tracked_second|**They do so on the other generation of hosts too,** before Nitro v6 or with it|none breaks
 untracked|untracked|Forwarding works, and open connections survive a move without tracking|none breaks
 call|speed|**\`ReplaceRoute\` is quick**|150 ms; a median up to 500 ms holds
 lag|speed|**Packets follow a changed route soon**|within 2000 ms

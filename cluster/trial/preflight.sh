@@ -39,7 +39,7 @@ creates   in $region, with the tag vipd-trial=$id: a VPC, $HOSTS instances of $i
 opens     SSH on the client to $ssh_from. No port is open to the whole internet: a security group
           allows port 80 from 0.0.0.0/0 to end its tracking, but a network ACL denies that.
 needs     this machine and the credentials for two hours${builders:+, after half an hour for the build}.
-costs     about 0.60 USD with c7i.large, in about 80 minutes. It then removes everything.
+costs     about 0.60 USD with c7i.large, in about 90 minutes. It then removes everything.
           If it is killed, the instances stop by themselves after two hours.
 END
     if ((${#warnings[@]} > 0)); then printf '%s\n' "${warnings[@]}" >&2; fi

@@ -8,6 +8,7 @@
 #   --dir DIR              for the page, the logs and Terraform's state [default: vipd-trial]
 #   --package FILE         the amd64 .deb to try [default: built from this checkout]
 #   --instance-type TYPE   an x86-64 type [default: c7i.large]
+#   --second-type TYPE     one of the other Nitro generation, for one step [default: c8i.large, or c7i.large beside an 8]
 #   --ssh-from ADDRESS     this machine's public IPv4 address [default: from checkip.amazonaws.com]
 #   --steps "STEP..."      only these steps, after boot
 #   --yes                  do not ask, even after a warning
@@ -93,13 +94,13 @@ finish() {
     exit "$code"
 }
 
-site=aws region='' dir=vipd-trial package='' instance_type=c7i.large ssh_from='' steps="${STEPS[*]}" destroy=0 yes=0
+site=aws region='' dir=vipd-trial package='' instance_type=c7i.large second_type='' ssh_from='' steps="${STEPS[*]}" destroy=0 yes=0
 while (($#)); do
     case "$1" in
     --lab) site=lab ;;
     --destroy) destroy=1 ;;
     --yes) yes=1 ;;
-    --region | --dir | --package | --instance-type | --ssh-from | --steps)
+    --region | --dir | --package | --instance-type | --second-type | --ssh-from | --steps)
         [[ -n "${2:-}" ]] || refuse "$1 needs a value" "$0 --help"
         name="${1#--}"
         printf -v "${name//-/_}" %s "$2"
@@ -109,6 +110,10 @@ while (($#)); do
     esac
     shift
 done
+has_nitro_v6() { [[ "$1" =~ ^[a-z]+[89] ]]; }
+if has_nitro_v6 "$instance_type"; then : "${second_type:=c7i.large}"; else : "${second_type:=c8i.large}"; fi
+[[ "$(has_nitro_v6 "$instance_type" && echo yes)" != "$(has_nitro_v6 "$second_type" && echo yes)" ]] ||
+    refuse "$instance_type and $second_type are on the same side of Nitro v6" "leave --second-type out"
 for step in $steps; do
     [[ " ${STEPS[*]} " == *" $step "* ]] || refuse "there is no step \"$step\"" "name some of: ${STEPS[*]}"
 done
@@ -137,7 +142,7 @@ site_prepare
 mkdir -p "$dir"/{logs,reports,results}
 mkdir -m 700 "$dir/private"
 lock
-declare -p site id account region instance_type steps began >"$dir/run"
+declare -p site id account region instance_type second_type steps began >"$dir/run"
 trap exit INT TERM HUP
 # Nothing exists outside the directory yet, so a refusal leaves nothing behind.
 trap 'rm -rf "$dir"' EXIT

@@ -2,8 +2,8 @@
 # The trial's steps. Each causes one fault and judges what a client saw. aws.sh and lab.sh supply the faults.
 
 # The most important steps come first. Those that replace a host come late, because no step can follow if that fails.
-STEPS=(boot tracked untracked speed reboot stop rest haproxy haproxy_no_ec2 crash isolation elastic_ip terminate scale_in
-    dead_host zonal scripts)
+STEPS=(boot tracked untracked speed reboot stop tracked_second rest haproxy haproxy_no_ec2 crash isolation elastic_ip terminate
+    scale_in dead_host zonal scripts)
 MEMBERS=(az-a az-b az-c)
 # Auto Scaling replaces this member. The others are plain instances.
 REPLACED=az-c
@@ -38,7 +38,7 @@ attempt() {
             site_is_usable
             is_ready || give_up "the cluster was not in service"
             # Only the steps that are about tracking run with it.
-            if [[ "$step" == tracked || "$step" == rest ]]; then track; else untrack; fi
+            if [[ "$step" == tracked* || "$step" == rest ]]; then track; else untrack; fi
         fi
         "step_$step"
     ) 3>&2 >"$dir/logs/$step.log" 2>&1 </dev/null
@@ -93,6 +93,7 @@ HARM='def sum(f): map(f) | add;
     "\(sum(.held_broken)) of \(sum(.held_kept + .held_broken)) broke (\(sum(.held_hung)) hung) in \(length) moves; \(sum(.new_failed)) new ones failed"
     + if sum(.held_closed) > 0 then "; HAProxy closed \(sum(.held_closed))" else "" end
     + if all(.has_followed) then "" else "; packets stayed on the old route" end'
+ONTO='"; onto \(map(.instance_type // "an unknown type") | unique | join(" and "))"'
 
 clients_run() { (($(on_client ss -Htn state established dst "$VIP" | wc -l) >= 10)); }
 
@@ -189,7 +190,18 @@ step_boot() {
 
 step_tracked() {
     drill ctl --vip "$VIP"
-    judge tracked "$dir/logs/tracked.json" "$UNHARMED" "$HARM"
+    judge tracked "$dir/logs/tracked.json" "$UNHARMED" "$HARM + $ONTO"
+}
+
+# Hosts before Nitro v6 may pick a connection up in the middle, and newer ones probably do not. So one says nothing of the other.
+step_tracked_second() {
+    own az-a
+    afterwards 'change_type az-b "$instance_type"'
+    change_type az-b "$second_type"
+    is_ready || give_up "az-b was not in service as $second_type"
+    own az-a
+    drill ctl --vip "$VIP" --to az-b
+    judge tracked-second "$dir/logs/tracked_second.json" ".[:1] | $UNHARMED" ".[:1] | $HARM + $ONTO"
 }
 
 step_untracked() {
@@ -261,7 +273,7 @@ step_rest() {
         rest_and_move >&2
         echo
     } | on_client bash -c "$IDLE_CLIENT" "$VIP" "$IDLE_PORT")"
-    record idle "$survived" "it $([[ "$survived" == true ]] && echo survived || echo broke) after $REST_S s"
+    record idle "$survived" "it $([[ "$survived" == true ]] && echo survived || echo broke) after $REST_S s, on $instance_type"
     after="$(free_entries)"
     [[ -n "$before" && -n "$after" ]] || give_up "vipd reads no counters of ENA on these hosts"
     used="$(jq -n "$before - $after")"

@@ -717,7 +717,8 @@ mod tests {
                     vip.addresses = ['192.168.77.10/32']\naws.route_tables = ['rtb-0a']\n\
                     members = [{ name = 'az-a', peer = '10.0.1.10:7400', zone = 'eu-west-1b' }]";
         let config = Config::parse(text.as_bytes(), "vipd.toml", None).expect("a configuration");
-        let at_start = LocalHostInfo { zone: "eu-west-1a".into(), zone_id: None, eni: None };
+        let at_start =
+            LocalHostInfo { zone: "eu-west-1a".into(), zone_id: None, eni: None, instance_type: None };
         assert_eq!(
             reloadable_settings(&config, &at_start).own_description.zone.as_deref(),
             Some("eu-west-1b")

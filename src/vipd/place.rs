@@ -32,16 +32,25 @@ pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHostInfo> {
     let eni = config.aws.eni.clone();
     let zone_id = zone_id(config).await;
     if config.is_witness() || (zone.is_some() && eni.is_some()) {
-        return Ok(LocalHostInfo { zone: zone.unwrap_or_default(), zone_id, eni });
+        return Ok(LocalHostInfo { zone: zone.unwrap_or_default(), zone_id, eni, instance_type: None });
     }
     let identity = match imds::identity(None).await {
         Ok(identity) => identity,
         // Continue without a zone. The member can still serve, though only as a substitute for other members.
-        Err(_) if eni.is_some() => return Ok(LocalHostInfo { zone: String::new(), zone_id, eni }),
+        Err(_) if eni.is_some() => {
+            return Ok(LocalHostInfo { zone: String::new(), zone_id, eni, instance_type: None });
+        }
         Err(error) => return Err(error).context("aws.eni is not in the file and IMDS does not tell it"),
     };
     outside(config, &identity.vpc_cidrs)?;
-    Ok(LocalHostInfo { zone: zone.unwrap_or(identity.zone), zone_id, eni: Some(eni.unwrap_or(identity.eni)) })
+    let instance_type =
+        tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::instance_type(None)).await.ok().flatten();
+    Ok(LocalHostInfo {
+        zone: zone.unwrap_or(identity.zone),
+        zone_id,
+        eni: Some(eni.unwrap_or(identity.eni)),
+        instance_type,
+    })
 }
 
 /// Fetches this member's zone ID from IMDS if `aws.assume_role_arn` is set. In that case the route tables may belong to

@@ -148,6 +148,11 @@ pub async fn private_ips(endpoint: Option<&str>, eni: &EniId) -> Result<Vec<Ipv4
     Ok(Vec::new())
 }
 
+/// Returns `None` if IMDS does not tell it, because nothing depends on it.
+pub async fn instance_type(endpoint: Option<&str>) -> Option<String> {
+    ask(&client(endpoint, ZONE).ok()?, "/latest/meta-data/instance-type".to_owned(), ZONE).await.ok()
+}
+
 /// Reads the id of this instance's zone, such as `euw1-az1`.
 pub async fn zone_id(endpoint: Option<&str>) -> Result<String, ImdsError> {
     ask(&client(endpoint, ZONE)?, "/latest/meta-data/placement/availability-zone-id".to_owned(), ZONE).await

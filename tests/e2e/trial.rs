@@ -12,6 +12,7 @@ use crate::harness::lab::{programs_dir, text};
 use crate::harness::machine;
 
 const TRACKED: &str = "**Open connections survive a move behind a security group that tracks them**";
+const SECOND_TYPE: &str = "**They do so on the other generation of hosts too,** before Nitro v6 or with it";
 const CALL: &str = "**`ReplaceRoute` is quick**";
 const LAG: &str = "**Packets follow a changed route soon**";
 const REBOOT: &str = "**A host keeps its network while EC2 reboots it**";
@@ -95,6 +96,7 @@ fn the_trial_continues_after_a_failed_step() {
     );
     assert_eq!(assumptions_with(FAILS, &rows), [TRACKED], "{rows:#?}");
     assert!(rows[TRACKED].0.starts_with("20 of 20 broke (20 hung)"), "{rows:#?}");
+    assert!(rows[TRACKED].0.ends_with("onto c7g.large"), "{rows:#?}");
     assert_eq!(rows["A dead HAProxy costs little"].0, "the step broke off: see logs/haproxy.log");
     assert!(
         rows["A route leaves an isolated host quickly"].0.starts_with("the fault had no effect"),
@@ -109,7 +111,7 @@ fn the_whole_trial_blames_only_tracking() {
     let dir = tempfile::tempdir().unwrap();
     let rows = trial(dir.path(), &[]);
     let idle = "An idle, tracked connection without keepalives survives a move after more than 350 s";
-    assert_eq!(assumptions_with(FAILS, &rows), [TRACKED, idle], "{rows:#?}");
+    assert_eq!(assumptions_with(FAILS, &rows), [TRACKED, SECOND_TYPE, idle], "{rows:#?}");
     for assumption in assumptions_with("not measured", &rows) {
         let why = &rows[assumption].0;
         assert!(why.contains("no counters of ENA") || why.contains("the lab has neither"), "{rows:#?}");
@@ -122,7 +124,7 @@ fn the_bold_rows_are_those_that_tests_break() {
     let page = std::fs::read_to_string(project_file("cluster/trial/page.sh")).unwrap().replace('\\', "");
     let assumptions = page.lines().filter_map(|line| line.split('|').nth(2));
     let bold: Vec<_> = assumptions.filter(|assumption| assumption.starts_with("**")).collect();
-    assert_eq!(bold, [TRACKED, CALL, LAG, REBOOT, STOP, TERMINATE]);
+    assert_eq!(bold, [TRACKED, SECOND_TYPE, CALL, LAG, REBOOT, STOP, TERMINATE]);
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub struct LocalHostInfo {
     pub zone: String,
     pub zone_id: Option<String>,
     pub eni: Option<EniId>,
+    /// `None` unless vipd had to ask IMDS anyway.
+    pub instance_type: Option<String>,
 }
 
 /// What remains of a member's last report after its process has exited.

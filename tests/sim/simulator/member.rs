@@ -596,7 +596,12 @@ impl Daemon {
         self.group.send_replace(Some(group.clone()));
         let eni: EniId = eni(index).parse().expect("an ENI's id");
         let eni = (!env.setup.is_witness(index)).then_some(eni);
-        let local_host = LocalHostInfo { zone: env.setup.layout.zone_of_seat(index), zone_id: None, eni };
+        let local_host = LocalHostInfo {
+            zone: env.setup.layout.zone_of_seat(index),
+            zone_id: None,
+            eni,
+            instance_type: None,
+        };
         let (stamp, _) = watch::channel(Ec2RequestStamp::default());
         let (readiness, _) = watch::channel(MemberReadiness::default());
         let now = StepTime { time: clock::now(), wall: clock::wall() };

@@ -12,6 +12,8 @@ use vipd_model::{Name, millis};
 use vipd_runtime::clock;
 use vipd_transport::tls::TlsCredentials;
 
+const INSTANCE_TYPE_MAX: usize = 32;
+
 impl StatusInputs<'_> {
     /// The message that this member sends about itself.
     pub fn own_report(&self) -> proto::Member {
@@ -32,6 +34,11 @@ impl StatusInputs<'_> {
             ledger_problem: self.ledger_problem.clone().unwrap_or_default(),
             blockers: self.blockers.borrow().clone(),
             haproxy_cfg: self.haproxy_cfg.borrow().clone(),
+            instance_type: self
+                .local_host
+                .instance_type
+                .as_ref()
+                .map_or_default(|name| vipd_model::cut(name, INSTANCE_TYPE_MAX)),
             second_hosts: self.second_hosts(),
             unresolved: to_strings(&self.unresolved_names),
 

@@ -121,7 +121,7 @@ impl Scene {
         };
         let now = Time::from_millis(100_000);
         let engine = Engine::new(settings, StepTime { time: now, wall: WallMs(0) });
-        let local_host = LocalHostInfo { zone: String::new(), zone_id: None, eni };
+        let local_host = LocalHostInfo { zone: String::new(), zone_id: None, eni, instance_type: None };
         let (heard, unmanaged) = (ReceivedReports::new(), watch::channel(Vec::new()).1);
         let mut scene = Self {
             local_host,

@@ -118,6 +118,10 @@ pub async fn run(
     } else {
         single::run(&drill, &status, arguments.to, owner, &mut legs).await
     };
+    for leg in &mut legs {
+        let target = status.members.iter().find(|member| member.name == leg.moved.to);
+        leg.instance_type = target.map(|member| member.instance_type.clone()).filter(|name| !name.is_empty());
+    }
     match output {
         // JSON output must be a single value, so after a failure only the error is printed.
         OutputFormat::Json if outcome.is_ok() => {
@@ -196,6 +200,11 @@ fn table(legs: &[DrillLeg], is_elastic_ip: bool) -> String {
     let columns: Vec<TableColumn> =
         [TableColumn::left("MOVE")].into_iter().chain(heads.map(TableColumn::right)).collect();
     let mut text = render::table(&columns, legs.iter().map(leg_row));
+    let types: BTreeSet<&str> = legs.iter().filter_map(|leg| leg.instance_type.as_deref()).collect();
+    if !types.is_empty() {
+        let types = render::clean(&types.into_iter().collect::<Vec<_>>().join(" and "));
+        text.push_str(&format!("These moves went onto {types}. Another generation of hosts may treat open connections differently.\n"));
+    }
     let closed: u64 = legs.iter().map(|leg| leg.seen.held_closed).sum();
     if closed > 0 {
         text += &format!(

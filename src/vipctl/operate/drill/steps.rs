@@ -55,6 +55,8 @@ pub(super) struct DrillLeg {
     /// Whether packets followed the new route within `--wait`.
     pub has_followed: bool,
     pub likely_causes: Vec<DrillFailureCause>,
+    /// That of the member to which the clients have moved. It decides what a security group does with their connections.
+    pub instance_type: Option<String>,
 }
 
 impl FailoverDrill<'_> {
@@ -108,7 +110,7 @@ impl FailoverDrill<'_> {
         let route_lag_ms = following.ok().flatten();
         let seen = clients.finish().await;
         let likely_causes = self.likely_causes(&moved, &seen, has_followed).await;
-        DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, likely_causes }
+        DrillLeg { moved, seen, ec2_ms, route_lag_ms, has_followed, likely_causes, instance_type: None }
     }
 
     async fn likely_causes(

@@ -325,6 +325,7 @@ mod tests {
             timeline_digest: None,
             connections: Some(tick),
             failing_for_ms: None,
+            instance_type: String::new(),
             certificate_serial: String::new(),
             gets_elastic_ip_clients: false,
             round_trip_ms: u32::try_from(tick).ok().map(f64::from),

@@ -93,7 +93,6 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
         relayed.as_str(),
         "vipd_moves_total{kind=\"switchover\",reason=\"operator\"} 1",
         "vipd_move_phase_seconds_count{phase=\"route\"} 1",
-        "vipd_ec2_requests_total{operation=\"ReplaceRoute\",outcome=\"ok\"} 3",
         "vipd_route_in_sync{route_table=\"rtb-0c\",vip=\"192.168.77.10/32\"} 1",
         "vipd_peer_lag_entries{member=\"az-a\"} 0",
         // What has not come yet is there.
@@ -116,6 +115,10 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
         let has_lag = metrics.contains("vipd_route_lag_seconds{");
         holds(missing.is_none() && has_lag, || format!("{missing:?} in {metrics}")).map(|()| metrics)
     });
+    // The DryRun that follows ten seconds after the move counts too.
+    let replaced = "vipd_ec2_requests_total{operation=\"ReplaceRoute\",outcome=\"ok\"} ";
+    let calls = metrics.lines().find_map(|line| line.strip_prefix(replaced)?.parse::<u32>().ok());
+    assert!(calls >= Some(3), "{metrics}");
     client.end().unwrap();
     let samples: Vec<_> = metrics.lines().filter(|l| !l.starts_with('#')).collect();
     for metric in CONTRACT {

@@ -1,7 +1,7 @@
 //! Records the times in which a member is silent or out of service.
 //!
-//! Whoever judges the clients also judges the members. It goes on with an absence that another member has begun, so a change of
-//! the leader leaves no trace.
+//! The leader records them, and so does a member without a majority. A new leader continues the entry that its predecessor has
+//! begun, so a change of the leader leaves no trace.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -70,8 +70,8 @@ impl MemberStatus {
         Some(format!("it lacks the {} {}", lost.kind, lost.name))
     }
 
-    /// The members are changed in the order of this key. One that is out of service comes first, because the change may repair
-    /// it, and a mistake costs little there. The owner comes last, because it has the clients.
+    /// The members are changed in the order of this key. A member that is out of service comes first, because the change may
+    /// repair it, and a mistake costs little there. The owner comes last, because it has the clients.
     pub fn turn(&self, owner: Option<&Name>) -> impl Ord + use<> {
         (self.is_in_service(), owner == Some(&self.name), self.witness, !self.drained)
     }

@@ -217,7 +217,7 @@ impl DirectorySite<'_> {
         }
     }
 
-    /// Of a step that has succeeded, only the warnings are shown.
+    /// A step that has succeeded shows only its warnings.
     fn keep_warnings(&mut self, step: &ApplyStep, output: &CommandOutput) {
         for line in output.stdout.lines().chain(output.stderr.lines()) {
             let Some(warning) = line.strip_prefix("warning: ") else { continue };

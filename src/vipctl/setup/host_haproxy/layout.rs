@@ -109,7 +109,7 @@ async fn find_launch() -> Result<HaproxyLaunch, CliError> {
             format!("give its unit the alias haproxy.service, or {BY_HAND}"),
         ));
     }
-    // An HAProxy that fails to start may need the new files. One that somebody has stopped stays stopped.
+    // An HAProxy that fails to start may need the new files. An HAProxy that somebody has stopped stays stopped.
     let launch = HaproxyLaunch::of_unit(&root).filter(|_| unit.has_failed);
     launch.ok_or_else(|| {
         refusal("haproxy.service is not running", "start HAProxy there, or leave that host out with --skip")

@@ -257,7 +257,7 @@ async fn undo(global: &GlobalArguments, run: u64, operator: &str) -> Result<Undo
     Ok(UndoReport { unrecorded: recorded.err().map(|error| error.cause) })
 }
 
-/// Makes vipd read the new record at once. One that does not answer now finds it within half a minute.
+/// Makes vipd read the new record at once. A vipd that does not answer now finds it within half a minute.
 async fn tell_vipd(global: &GlobalArguments) {
     let Ok(client) = VipctlAdminClient::new(global) else { return };
     let deadline = tokio::time::Instant::now() + Duration::from_secs(1);

@@ -47,7 +47,7 @@ pub(super) struct FileTransaction {
     state: TransactionState,
     pub run: u64,
     files: Vec<ReplacedFile>,
-    /// Who has finished it, and when.
+    /// The operator who has finished the rollout, and the time of that.
     description: String,
     /// The main file at that time.
     main: Option<(PathBuf, FileDigest)>,

@@ -148,7 +148,7 @@ impl RolloutPage {
         }
     }
 
-    /// Shows each host's differences, by the files' paths. One that several hosts share is shown once.
+    /// Shows each host's differences, by the files' paths. A difference that several hosts share is shown once.
     pub(super) fn show_differences(&mut self, hosts: Vec<(Name, BTreeMap<String, String>)>) {
         for (member, files) in hosts {
             for (path, text) in files {

@@ -49,7 +49,7 @@ pub(super) struct HaproxyLossWatch {
     accepted: Vec<String>,
     /// Each host at the beginning of the run.
     first: BTreeMap<Name, ServiceSample>,
-    /// Each host just before its reload. One that has not had its turn is missing.
+    /// Each host just before its reload. A host that has not had its turn is missing.
     before: BTreeMap<Name, ServiceSample>,
     /// The hosts whose HAProxy had checked all its servers when their gate passed.
     proven: BTreeSet<Name>,

@@ -131,6 +131,13 @@ fn an_application_that_is_down_everywhere() {
     let seen = failures_during(&lab, "client", &format!("{VIP}:8443"), "/healthz", || {
         point_shop_to(&lab, &MEMBERS, 1);
         wait_until_told(&lab, &owner, "backend shop");
+        // The failed requests can tell of it sooner than the checks. Only many later requests would then end the verdict.
+        until("the owner's HAProxy has marked the server down", BOUND * 2, || {
+            let table = lab.haproxy_response(&owner, "show stat");
+            holds(table.lines().any(|row| row.starts_with("shop,one,") && row.contains(",DOWN")), || {
+                table.clone()
+            })
+        });
         point_shop_to(&lab, &MEMBERS, 8404);
     });
     assert_one_outage(&lab, &MEMBERS, seen, "backend shop");

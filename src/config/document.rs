@@ -7,7 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{ConfigError, raw, report};
+use super::{ConfigError, report, syntax};
 
 /// The order in which TOML tables are written. Tables that are not listed here come last.
 const TABLES: [&str; 12] =
@@ -30,7 +30,7 @@ pub struct ConfigKeyChange {
 impl ConfigDocument {
     /// Parses any TOML document, without validating its keys. `origin` is the file name to show in errors.
     pub fn parse(bytes: &[u8], origin: &str) -> Result<Self, ConfigError> {
-        raw::parse(&report::decode(bytes, origin)?)
+        syntax::parse(&report::decode(bytes, origin)?)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -32,6 +32,7 @@ mod reason;
 mod reload;
 mod report;
 pub mod root;
+mod syntax;
 mod timeline;
 mod warnings;
 
@@ -39,10 +40,10 @@ pub use check::{check_socket_beside, key_exposure, reachable_address, region_of_
 pub use document::{ConfigDocument, ConfigKeyChange, toml_value};
 pub use filter::{LogFilterError, log_filter};
 pub use keys::TomlSource;
-pub use raw::misplaced;
 pub use reason::ConfigMistakeReason;
 pub use reload::ActiveConfig;
 pub use report::{ConfigError, ConfigMistake};
+pub use syntax::misplaced;
 
 /// The maximum size of a configuration file. For comparison, a file with a thousand route tables takes 30 KiB.
 pub const MAX_FILE_BYTES: u64 = file::MAX_BYTES;
@@ -206,7 +207,7 @@ impl Config {
         host: ConfigTargetHost,
     ) -> Result<Self, ConfigError> {
         let text = report::decode(text, origin)?;
-        let raw: raw::RawConfig = raw::parse(&text)?;
+        let raw: raw::RawConfig = syntax::parse(&text)?;
         check::check(&raw, text, environment, host)
     }
 }

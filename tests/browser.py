@@ -53,7 +53,7 @@ def check_search(index: Path) -> None:
     with webdriver.Chrome(service=Service(shutil.which("chromedriver")), options=options) as browser:
         wait = WebDriverWait(browser, 30)
         browser.get(index.as_uri())
-        assert browser.find_element(By.CSS_SELECTOR, "nav.sidebar").find_element(By.LINK_TEXT, "Runbook").is_displayed()
+        assert browser.find_element(By.CSS_SELECTOR, "nav.sidebar").find_element(By.LINK_TEXT, "In an incident").is_displayed()
         browser.find_element(By.ID, "mdbook-search-toggle").click()
         bar = wait.until(lambda _: (found := browser.find_element(By.ID, "mdbook-searchbar")).is_displayed() and found)
         bar.send_keys(MESSAGE)

@@ -30,7 +30,7 @@ pub const REFUSED_FILE: &str = "read in journalctl -u haproxy whether HAProxy ha
                                 haproxy.cfg, and reload again";
 
 /// The remedy if a frontend fails since a reload.
-pub const GO_BACK: &str = "go back to the old haproxy.cfg on that host, and reload HAProxy";
+pub const GO_BACK: &str = "go back to the old haproxy.cfg: vipctl rollout haproxy --undo, or copy it back on that host and reload HAProxy";
 pub const IF_MAINTENANCE: &str =
     "if the 5xx is a maintenance page, go on with vipctl in-service --all --votes for as long as it is shown";
 

@@ -138,7 +138,7 @@ pub fn differing_cas(members: &[proto::Member]) -> Option<Problem> {
     let problem = Problem::new(ProblemKind::CasDiffer, summary)
         .of_members(others.concat())
         .with_remedy("put the same CAs into tls.ca on every member; vipctl certs show FILE lists them")
-        .with_remark("the difference is expected during the steps of MAINTENANCE.md, \"Replace the CA\"");
+        .with_remark("the difference is expected during the steps of RARE-TASKS.md, \"Replace the CA\"");
     Some(problem)
 }
 

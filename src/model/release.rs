@@ -4,7 +4,7 @@ use std::fmt;
 
 /// How an operator gets rid of a member that is too old.
 pub const UPGRADE_ADVICE: &str = "upgrade the cluster one version at a time, or stop vipd on all members, upgrade them, and start \
-                                  them all (MAINTENANCE.md, \"Skip a version\")";
+                                  them all (RARE-TASKS.md, \"Skip a version\")";
 
 /// A version of vipd, without its patch level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -30,16 +30,29 @@ use phases::{SelfRestartRequest, run};
 use place::VipInsideVpcError;
 use wait::is_lack_of_the_host;
 
+const SIGNALS_AND_EXIT_CODES: &str = "\
+VIPD_LOG sets the log's filter, such as vipd=debug, and VIPD_MEMBER the member's name.
+
+Signals:
+  SIGHUP   Reload the configuration and the certificates.
+  SIGINT   Restart: keep the clients, and exit. Start vipd again at once. Ctrl-C sends this too.
+  SIGTERM  Stop: hand the clients over, and wait up to 10 seconds for the routes.
+  SIGPWR   The host shuts down: hand the clients over, and wait for the open connections.
+
+A vipd that has just started finishes its start before it stops, which takes five seconds at most.
+Under systemd, a SIGTERM during the start counts as SIGPWR.
+
+Exit codes:
+  0  A signal has stopped vipd. systemd starts it again, unless systemd has sent the signal.
+  1  vipd has failed, or the host lacks a file, an address, an interface, a directory, a port or
+     a Unix group. systemd starts vipd again.
+  2  The configuration is wrong, or the data directory is another member's. systemd does not start
+     vipd again. --check also fails without the interface or admin.group. Without systemd, so
+     does a start without those, a directory or a port.";
+
 /// Keeps an overlay IP on a healthy HAProxy across availability zones.
 #[derive(Parser)]
-#[command(
-    version,
-    long_version = vipd_api::LONG_VERSION,
-    after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
-SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
-and the log says so.\n\
-Exit codes: 0 stopped, 1 failed, 2 wrong configuration; without systemd also a host that lacks what the file names."
-)]
+#[command(version, long_version = vipd_api::LONG_VERSION, after_help = SIGNALS_AND_EXIT_CODES)]
 struct DaemonArguments {
     /// The configuration file.
     #[arg(long, default_value = "/etc/vipd/vipd.toml")]

@@ -6,6 +6,7 @@ pub mod anybody;
 pub mod lab_process;
 pub mod pair;
 pub mod random;
+pub mod reference;
 pub mod tool;
 pub mod verbs;
 pub mod wait;

@@ -1,4 +1,4 @@
-//! Runs the recipes of docs/HAPROXY.md and docs/MAINTENANCE.md, as the pages have them, on the HAProxy of every member.
+//! Runs the recipes of the manual, as its pages have them, on the HAProxy of every member.
 //!
 //! The test plays the servers. Each member has its own on 127.0.0.1, so they can fail for one member alone.
 
@@ -26,7 +26,7 @@ const EXAMPLE: &str = include_str!("../../cluster/deploy/haproxy/haproxy.cfg");
 
 const BASICS: &str = "What haproxy.cfg needs";
 const FAILED_SERVERS: &str = "When a member's servers fail";
-const RELOAD: &str = "Roll out haproxy.cfg";
+const RELOAD: &str = "Reload by hand";
 const CHANGES: &str = "Add, rename or retire a port or a backend";
 
 /// No timeout may end a connection in place of a recipe. `fastinter` only shortens the tests.
@@ -610,7 +610,7 @@ fn a_restart_after_a_drain_fails_no_request() {
     let owner = lab.steady();
     lab.wait_until_moves_keep_connections(&owner);
     let load = lab.load(&owner);
-    let [drain, _, undrain] = Vec::from_iter(blocks("Work on a host", "console")[1].lines())[..] else {
+    let [drain, _, undrain] = Vec::from_iter(blocks("Restart by hand", "console")[0].lines())[..] else {
         panic!()
     };
     run_on(&lab, &owner, drain, "false");
@@ -641,16 +641,19 @@ fn adding_and_retiring_a_port_is_harmless() {
     let close_firewalls =
         || MEMBERS.into_iter().for_each(|member| lab.drop_arriving(member, "tcp dport 8443"));
     let follow = |step: &str| match step {
-        "Open the firewalls" => {
+        "Add the `bind` line" => site.roll_out(&format!("{before}frontend service\n    bind *:8443\n")),
+        // apply.sh opens the security groups before it changes the members, and closes them afterwards.
+        "Declare the port" => {
             for member in MEMBERS {
                 lab.exec_in(member, &["nft", "delete table inet host"]);
             }
+            site.declare("health.service_ports=[8080,8443]");
         }
-        "Add the `bind` line" => site.roll_out(&format!("{before}frontend service\n    bind *:8443\n")),
-        "Add the port to `health.service_ports`" => site.declare("health.service_ports=[8080,8443]"),
-        "Take the port out of the list" => site.declare("health.service_ports=[8080]"),
+        "Take the port out of `group.toml`" => {
+            site.declare("health.service_ports=[8080]");
+            close_firewalls();
+        }
         "Remove the `bind` line" => site.roll_out(before),
-        "Close the firewalls" => close_firewalls(),
         _ => panic!("the test does not know the step {step:?}"),
     };
     close_firewalls();
@@ -674,10 +677,10 @@ fn renaming_a_backend_is_harmless() {
     let site = Site::start(&lab, &old);
     let follow = |step: &str| match step {
         "Add the section, with its servers" => site.roll_out(&format!("{old}{new}")),
-        "Add its name to `health.required_backends`" => {
+        "Declare the backend" => {
             site.declare(r#"health.required_backends=["application","shop"]"#);
         }
-        "Take the name out of the list" => site.declare(r#"health.required_backends=["shop"]"#),
+        "Take the name out of `group.toml`" => site.declare(r#"health.required_backends=["shop"]"#),
         "Remove the section, or put its servers into maintenance" => {
             site.roll_out(&format!("{}{new}{switch}", replaced(&old, " check", " check disabled")));
             site.roll_out(&format!("{new}{switch}"));

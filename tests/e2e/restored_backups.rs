@@ -188,7 +188,7 @@ fn a_rebuild_names_the_lost_drain_or_its_failure() {
     fail_over(&lab);
 }
 
-/// Follows "A majority is lost for good" in RUNBOOK.md, to which `status` points.
+/// Follows "A majority is lost for good" in RARE-TASKS.md, to which `status` points.
 #[test]
 #[ignore = "release: it forms two clusters"]
 fn the_advice_after_an_emptied_majority_works() {

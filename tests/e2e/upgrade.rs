@@ -51,7 +51,7 @@ impl Lab {
         });
     }
 
-    /// Follows docs/MAINTENANCE.md: installs `vipd`, restarts the member, and waits until it is in service.
+    /// Follows docs/INSTALL.md: installs `vipd`, restarts the member, and waits until it is in service.
     fn restart_with(&self, member: &str, vipd: &Path) {
         self.wait_for_all_probes();
         self.install_and_stop(member, vipd);

@@ -114,7 +114,8 @@ fn an_operator_is_revoked(operator: &Operator<'_>) {
     };
     operator.ok("cp edge/operator.pem old.pem; cp edge/operator.key old.key; vipctl init");
     assert!(ask("old"));
-    operator.ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke operator"));
+    operator
+        .ok(&documented_command("docs/YEARLY.md", "vipctl certs revoke operator").replace("alice", "admin"));
     init_and_apply(operator, "");
     until("the old certificate is refused", BOUND, || holds(!ask("old"), String::new));
     assert!(ask("edge/operator"));
@@ -164,7 +165,7 @@ fn assert_revoked(hosts: &[Booted], certificate: &str) {
 fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Booted>) {
     init_and_apply(
         operator,
-        documented_command("docs/MAINTENANCE.md", "vipctl init 10").trim_start_matches("vipctl init"),
+        documented_command("docs/RARE-TASKS.md", "vipctl init 10").trim_start_matches("vipctl init"),
     );
     operator.ok("sh edge/apply.sh");
     wait_until_steady(&hosts[0], &ZONES);
@@ -204,8 +205,7 @@ fn members_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &mut Vec<Boote
     hosts.truncate(2);
     hosts.push(boot(vpc, "az-c"));
     operator.set_ssh_hosts(hosts);
-    operator
-        .ok(&documented_command("docs/MAINTENANCE.md", "vipctl certs revoke member").replace("az-c", "az-d"));
+    operator.ok(&documented_command("docs/YEARLY.md", "vipctl certs revoke member").replace("az-c", "az-d"));
     init_and_apply(operator, "");
     assert_revoked(hosts, &lost);
     wait_until_steady(&hosts[0], &["az-a", "az-b", "az-d"]);

@@ -1,4 +1,4 @@
-//! Follows RUNBOOK.md from the only survivor of a cluster back to three members. `vipctl init` set the cluster up.
+//! Follows RARE-TASKS.md from the only survivor of a cluster back to three members. `vipctl init` set the cluster up.
 
 use std::net::TcpListener;
 use std::sync::atomic::AtomicBool;
@@ -8,7 +8,7 @@ use crate::harness::operator::{Operator, documented_command, init_and_apply};
 use crate::harness::traffic::{APPLICATION, StopOnDrop, run_application, wait_for_response};
 use crate::harness::vpc::Vpc;
 
-const PAGE: &str = "docs/RUNBOOK.md";
+const PAGE: &str = "docs/RARE-TASKS.md";
 
 /// A sed script that deletes the lost members from a file.
 const DELETE_LOST: &str = "/^\\[\\[members/{N;/az-[bc]/{N;d}}";
@@ -45,7 +45,10 @@ fn a_survivor_regrows_to_three_members() {
             hosts.push(boot(&vpc, zone));
         }
         operator.set_ssh_hosts(&hosts);
-        init_and_apply(&operator, documented_command(PAGE, "vipctl init").trim_start_matches("vipctl init"));
+        init_and_apply(
+            &operator,
+            documented_command(PAGE, "vipctl init az-b").trim_start_matches("vipctl init"),
+        );
         wait_until_steady(&hosts[0], &["az-a", "az-b", "az-c"]);
         hosts[0].ok(&["vipctl", "in-service", "--all", "--wait", "1m"]);
         hosts[0].ok(&["grep", "-q", "az-b", "/etc/vipd/vipd.toml"]);

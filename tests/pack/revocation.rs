@@ -65,7 +65,7 @@ fn two_copies_revoke_one_person_each(operator: &Operator<'_>, hosts: &[Booted]) 
 fn a_script_replaces_the_ca(operator: &Operator<'_>, hosts: &[Booted]) {
     let status = || serde_json::from_str::<Value>(&hosts[0].ok(&["vipctl", "status", "-o", "json"])).unwrap();
     let term = status()["term"].clone();
-    let steps = documented_steps("docs/MAINTENANCE.md", "Replace the CA");
+    let steps = documented_steps("docs/RARE-TASKS.md", "Replace the CA");
     operator.ok(steps[0].split('`').nth(1).unwrap());
     operator.ok("for name in az-a az-b az-c; do vipctl certs issue member $name --dir pki2; done; vipctl certs revoke --dir pki2");
     let copies: [&[&str]; 4] = [

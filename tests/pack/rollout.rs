@@ -178,7 +178,7 @@ fn all_hosts_reboot(operator: &Operator<'_>, hosts: &[Booted]) {
         host.allow_reboots();
     }
     let before = Vec::from_iter(hosts.iter().map(Booted::init));
-    roll(operator, &documented_command("docs/MAINTENANCE.md", "vipctl rollout run 'systemctl reboot'"), 0);
+    roll(operator, &documented_command("docs/YEARLY.md", "vipctl rollout run 'systemctl reboot'"), 0);
     assert!(hosts.iter().zip(before).all(|(host, before)| host.init() != before));
     wait_until_steady(&hosts[0], &MEMBERS);
 }
@@ -186,7 +186,7 @@ fn all_hosts_reboot(operator: &Operator<'_>, hosts: &[Booted]) {
 fn a_restart_of_haproxy_is_drained(operator: &Operator<'_>) {
     let others = MEMBERS.into_iter().filter(|name| status(operator)["owner"] != *name);
     let skips = String::from_iter(others.map(|name| format!(" --skip {name}")));
-    roll(operator, &(documented_command("docs/MAINTENANCE.md", "vipctl rollout run --drain") + &skips), 0);
+    roll(operator, &(documented_command("docs/YEARLY.md", "vipctl rollout run --drain") + &skips), 0);
     assert!(status(operator)["members"].as_array().unwrap().iter().all(|member| member["drained"] == false));
 }
 

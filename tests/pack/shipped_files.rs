@@ -182,7 +182,7 @@ fn needrestart_leaves_vipd_to_operators() {
 #[test]
 fn the_manual_names_the_current_packages() {
     let mut names = 0;
-    for page in ["README.md", "docs/SETUP.md"] {
+    for page in ["README.md", "docs/SETUP.md", "docs/YEARLY.md"] {
         for name in read(page).split("vipd").skip(1) {
             let version = name.trim_start_matches(['-', '_']);
             if version.len() < name.len() && version.starts_with(|c: char| c.is_ascii_digit()) {

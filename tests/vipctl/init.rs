@@ -429,15 +429,3 @@ async fn a_shared_vpcs_policy_names_both_accounts() {
         }
     }
 }
-
-#[tokio::test]
-async fn the_manual_shows_the_generated_group_toml() {
-    let machine = Machine::new();
-    let hosts = ["az-a=10.0.1.10", "az-b=10.0.2.10", "az-c=10.0.3.10"];
-    let setup = ["--port", "80", "--clients", "10.0.0.0/16", "--operators", "10.0.9.0/24"];
-    let backend = ["--required-backend", "application"];
-    assert_eq!(machine.init(&[&hosts, &OFFLINE, &setup, &backend]).await.0, 0);
-    let written = std::fs::read_to_string(machine.0.path().join("edge/group.toml")).unwrap();
-    let shown = include_str!("../../docs/SETUP.md").split("```toml\n").nth(1).unwrap().split("```").next();
-    assert_eq!(shown.unwrap().parse::<toml::Table>().unwrap(), written.parse::<toml::Table>().unwrap());
-}

@@ -101,7 +101,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has no majority'
-              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RUNBOOK.md).'
+              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RARE-TASKS.md).'
               runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 2m, alertname: VipdNoOwner}
       - eval_time: 3m

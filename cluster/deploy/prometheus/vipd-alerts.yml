@@ -42,7 +42,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no majority"
-          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RUNBOOK.md)."
+          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, bootstrap a new cluster with those that are left (RARE-TASKS.md)."
           runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.

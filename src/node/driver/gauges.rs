@@ -422,7 +422,10 @@ fn served_from_other_zones(snapshot: &GaugeInputs<'_>) -> Vec<GaugeSample> {
 
 #[cfg(test)]
 mod tests {
+    use vipd_testkit::reference::{assert_current, table};
+
     use super::*;
+    use crate::metrics::{ConntrackAllowance, Metrics};
 
     /// `tests/pack/shipped_files.rs` shows that each such series raises an alert.
     #[test]
@@ -437,6 +440,38 @@ mod tests {
             let raised = problems(&status).into_iter().filter(|(_, value)| *value > 0.0);
             assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected));
         }
+    }
+
+    /// A family without a series is not rendered, so the test gives one to each.
+    #[test]
+    fn the_reference_lists_every_metric() {
+        let metrics = Metrics::new().expect("metrics");
+        metrics.start_at_zero(&[("", "")], &[""]);
+        metrics.record_ec2_request("", "", Duration::ZERO);
+        let allowance = ConntrackAllowance { interface: String::new(), exceeded: 0, available: Some(0) };
+        metrics.set_conntrack_allowances(&[allowance]);
+        let gauges: Vec<Gauge> = GAUGE_DEFINITIONS.iter().map(with_one_sample).collect();
+        let text = metrics.render(&gauges).expect("text");
+        let rows = text.split("# HELP ").skip(1).map(|family| reference_row(family).expect("a family"));
+        let listed = table(["metric", "type", "labels", "meaning"], rows);
+        assert_current("MONITORING.md", &[("src/node/metrics.rs and src/node/driver/gauges.rs", listed)]);
+    }
+
+    fn with_one_sample(row: &GaugeDefinition) -> Gauge {
+        let labels = if let ByLabels(labels, _) = row.read { labels } else { &[] };
+        let samples = vec![(vec![String::new(); labels.len()], 0.0)];
+        Gauge { name: row.name, help: row.help, labels, samples }
+    }
+
+    /// Reads a family in Prometheus's text format, from after `# HELP`.
+    fn reference_row(family: &str) -> Option<[String; 4]> {
+        let mut lines = family.lines();
+        let (name, help) = lines.next()?.split_once(' ')?;
+        let (_, kind) = lines.next()?.rsplit_once(' ')?;
+        let pairs = lines.last()?.split(['{', ',']).skip(1);
+        let labels: Vec<String> =
+            pairs.filter_map(|pair| Some(format!("`{}`", pair.split_once('=')?.0))).collect();
+        Some([format!("`{name}`"), kind.to_owned(), labels.join(", "), help.to_owned()])
     }
 
     /// If these gauges started at 0, an alert would conclude that the member does not serve.

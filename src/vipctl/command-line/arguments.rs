@@ -12,13 +12,20 @@ use crate::{completion, manual};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  failed
-  2  wrong usage or configuration
-  3  no owner or no majority, or a member that answered fell silent
-  4  refused, a precondition does not hold
-  5  no endpoint reached
-  6  status knows of an outage, or suspects one
+  0  The command has succeeded.
+  1  The command has failed, or its outcome is unknown. For doctor and drill, a check or a
+     connection has failed. For apply and rollout, the change is not in force.
+  2  The command line or the configuration is wrong. For check, the command or the check does
+     not exist.
+  3  There is no owner or no majority, or the member has stopped answering. In the last case,
+     look whether your change was made. status and routes still print what the member knows.
+  4  vipd has refused the command, or in-service has failed. For rollout, a check has failed
+     before any host was changed. For check, the user may not report, or a checker runs already.
+  5  No endpoint could be reached.
+  6  status knows of an outage, or suspects one.
+
+If the reader of a pipe exits, status --watch and follow exit with 0. Every other command runs to
+its end.
 
 Errors go to standard error as `error: CAUSE` and `next: NEXT`, with -o json to standard output as
 {\"error\":{\"kind\",\"cause\",\"next\"}}.

@@ -11,6 +11,8 @@
 mod arguments;
 mod completion;
 mod manual;
+#[cfg(test)]
+mod reference;
 mod usage;
 
 use std::process::ExitCode;

@@ -14,7 +14,7 @@ const LOCAL_COMMANDS: [&str; 6] = ["init", "apply", "install", "import", "certs"
 const CONNECTION_OPTIONS: [&str; 5] = ["endpoints", "ca", "cert", "key", "timeout"];
 
 /// The commands as `vipctl --help` lists them.
-const GROUPS: [(&str, &[&str]); 5] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
     ("See what is going on", &["status", "doctor", "routes", "history", "in-service", "report"]),
     (
         "Move the VIP, or keep it in place",

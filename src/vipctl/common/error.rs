@@ -19,7 +19,7 @@ pub enum CliErrorKind {
 }
 
 impl CliErrorKind {
-    /// The exit code, as docs/VIPCTL.md lists it.
+    /// The exit code, as `vipctl --help` lists it.
     pub fn exit_code(self) -> ExitCode {
         ExitCode::from(match self {
             CliErrorKind::Failed => 1,

@@ -17,7 +17,8 @@ use crate::{moves, progress};
 
 /// Move the VIP to another member; returns when the route has moved
 ///
-/// Without --to the best healthy member is chosen: by priority, then by lag. The deadline is --timeout plus --wait.
+/// Without --to the best healthy member is chosen: by priority, then by lag. The deadline is --timeout plus --wait. The
+/// cluster accepts one transfer a second.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

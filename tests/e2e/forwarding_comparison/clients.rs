@@ -62,7 +62,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether docs/HOW-IT-WORKS.md promises that a planned move fails no client of this kind. Many of them fail without
+    /// Whether docs/OVERVIEW.md promises that a planned move fails no client of this kind. Many of them fail without
     /// forwarding, so the comparison alone would prove little.
     ///
     /// Keepalives are exempt with `bind VIP`: each host that is tried and lacks the connection loses one packet, so two

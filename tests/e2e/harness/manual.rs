@@ -1,11 +1,15 @@
-//! Takes the recipes out of docs/HAPROXY.md and docs/MAINTENANCE.md.
+//! Takes the recipes out of the manual.
 
-const PAGE: &str =
-    concat!(include_str!("../../../docs/HAPROXY.md"), "\n## ", include_str!("../../../docs/MAINTENANCE.md"));
+const PAGES: [&str; 3] = [
+    include_str!("../../../docs/HAPROXY.md"),
+    include_str!("../../../docs/WEEKLY.md"),
+    include_str!("../../../docs/INSTALL.md"),
+];
 
+/// Returns the text below this heading, up to the next heading.
 pub fn section(heading: &str) -> &'static str {
-    let (_, rest) = PAGE.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
-    rest.split("\n## ").next().unwrap()
+    let found = PAGES.iter().find_map(|page| page.split_once(&format!("# {heading}\n")));
+    found.unwrap_or_else(|| panic!("no {heading}")).1.split("\n##").next().unwrap()
 }
 
 pub fn blocks(heading: &str, language: &str) -> Vec<&'static str> {

@@ -78,7 +78,7 @@ pub fn remove_cluster(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
         let kernel = host.ok(&["sh", "-ec", "ip address; ip rule; ip -6 rule; nft list ruleset"]);
         assert!(!kernel.contains("192.168.77.") && !kernel.contains("vipd"), "{kernel}");
     }
-    operator.ok(&format!("echo yes | {}", documented_command("docs/MAINTENANCE.md", "sh edge/aws-undo.sh")));
+    operator.ok(&format!("echo yes | {}", documented_command("docs/RARE-TASKS.md", "sh edge/aws-undo.sh")));
     let routes = vpc.json(&["routes"]);
     assert!(routes.as_array().unwrap().iter().all(|route| !route["target"].is_string()), "{routes}");
 }

@@ -30,7 +30,7 @@ pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
 /// CHOICE-RULES.md: an Elastic IP waits a second for a read that is slow, fails, or misses its last move.
 pub const READ_TAKES: Duration = Duration::from_millis(1_100);
 
-/// HOW-IT-WORKS.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
+/// LIMITS.md: an Elastic IP waits three seconds on a member whose vipd has never seen HAProxy.
 pub const ABSENCE_TAKES: Duration = Duration::from_secs(3);
 
 /// CHOICE-RULES.md: the owner is slower to declare a member lost while its links to the other members lose packets or
@@ -109,7 +109,7 @@ impl World {
         !self.can_forward(route, entry) && (is_changed || is_refused)
     }
 
-    /// HOW-IT-WORKS.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
+    /// MOVES.md: a pause keeps the clients on a member whose HAProxy has exited. Only with zonal routing does that
     /// host forward their new connections.
     fn waits_for_resume(&self, route: &RouteKey, seen: &ObservedRoute) -> bool {
         let entry = seat_behind(seen);

@@ -418,12 +418,12 @@ impl Cell {
         }
     }
 
-    /// HOW-IT-WORKS.md: with Elastic IPs, clients leave an empty backend this much later than one that is down.
+    /// LIMITS.md: with Elastic IPs, clients leave an empty backend this much later than one that is down.
     pub(super) fn template_wait(self) -> Duration {
         if self.cluster.elastic_ips > 0 { TEMPLATE_SPREAD - SERVER_SPREAD } else { Duration::ZERO }
     }
 
-    /// HOW-IT-WORKS.md: with Elastic IPs, clients leave a required backend after its check interval and a second.
+    /// LIMITS.md: with Elastic IPs, clients leave a required backend after its check interval and a second.
     pub(super) fn check_wait(self) -> Duration {
         if self.state == State::SlowChecks {
             SLOW_CHECK + Duration::from_secs(1) - SERVER_SPREAD

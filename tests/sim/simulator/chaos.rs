@@ -378,7 +378,7 @@ pub fn all_faults_and_pauses(rng: &mut SmallRng, seats: usize, from: Duration, t
 }
 
 /// The faults of [`all_faults`] that hit only vipd, its disk or EC2's API. Hosts, links and HAProxy keep working. Wall
-/// clocks stay correct too, because a restarted vipd uses them to date earlier moves (HOW-IT-WORKS.md).
+/// clocks stay correct too, because a restarted vipd uses them to date earlier moves (MOVES.md).
 pub fn control_plane(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut schedule = all_faults(rng, seats, from, to);
     schedule.acts.retain(|_, act| match act {

@@ -1,4 +1,4 @@
-//! Stories in which a host with an Elastic IP is silent again and again (HOW-IT-WORKS.md, "A machine that stands still").
+//! Stories in which a host with an Elastic IP is silent again and again (MOVES.md, "A machine that stands still").
 
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ use usage::Usage;
 /// After a member's port was closed, the member backs off for about this long before it gives up its clients again
 /// (docs/HAPROXY.md).
 const PORT_BACKOFF_PERIOD: Duration = Duration::from_mins(5);
-/// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (docs/HOW-IT-WORKS.md).
+/// For this long, a host's silence shortens the time for which its Elastic IPs tolerate the next one (MOVES.md).
 const GRACE_MEMORY: Duration = Duration::from_mins(1);
 /// How long the group may take to become steady again. This covers the backoff after a member's second failure.
 const STEADY_LIMIT: Duration = Duration::from_mins(2);

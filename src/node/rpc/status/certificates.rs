@@ -17,7 +17,7 @@ pub(super) fn expiry_warning(
     lifetime.warning(now)?;
     let summary = format!("the certificate of {} {}", member.name, lifetime.ending(now));
     let remedy = if ca.is_some_and(|ca| ca.warning(now).is_some()) {
-        "replace the CA, because no certificate outlasts it (MAINTENANCE.md, \"Replace the CA\")".to_owned()
+        "replace the CA, because no certificate outlasts it (RARE-TASKS.md, \"Replace the CA\")".to_owned()
     } else if is_set_up_by_init {
         format!("run vipctl init --renew {}, and then apply.sh", member.name)
     } else {

@@ -285,7 +285,7 @@ impl StatusInputs<'_> {
         let replace = if self.config.is_set_up_by_init {
             format!(
                 "replace it: run vipctl init {name}=ADDRESS and apply.sh; a new host with the old address needs \
-                 other steps (MAINTENANCE.md, \"Replace a host\")"
+                 other steps (YEARLY.md, \"Replace a host\")"
             )
         } else {
             format!(

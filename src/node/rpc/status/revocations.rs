@@ -43,7 +43,7 @@ fn list_size_problem(member: &ObservedMember<'_>, who: &NameList) -> Option<Prob
         "the revocation lists on {who} take more than {KEPT_WARNING_MIB} MiB, and the limit is {KEPT_MAX_MIB} MiB"
     );
     let problem = Problem::new(ProblemKind::ListsTooLarge, summary)
-        .with_remedy("give the cluster a CA with shorter lists (SECURITY.md, \"What a member keeps\")")
+        .with_remedy("give the cluster a CA with shorter lists (PKI.md, \"What a member keeps\")")
         .with_remark("no revocation is forgotten, but vipd takes more and more memory");
     Some(problem)
 }

@@ -66,7 +66,7 @@ pub(super) fn run(layout: &HaproxyLayout, files: &HaproxyFileSet) -> Result<Chec
         std::thread::scope(|scope| scope.spawn(|| check_privately(&layout.launch, &candidates)).join());
     checked.map_err(|_| CliError::bug("the check has panicked"))?.map_err(|error| {
         let cause = format!("{} cannot check the files: {error}", layout.launch.program.display());
-        CliError::new(CliErrorKind::Failed, cause, "take the steps in MAINTENANCE.md, \"Reload by hand\"")
+        CliError::new(CliErrorKind::Failed, cause, "take the steps in INSTALL.md, \"Reload by hand\"")
     })
 }
 

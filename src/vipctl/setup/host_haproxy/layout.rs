@@ -14,7 +14,7 @@ use super::service::{self, HaproxyUnit};
 /// The main file on the host, if HAProxy sees it at another path.
 const USUAL_PATH: &str = "/etc/haproxy/haproxy.cfg";
 
-const BY_HAND: &str = "take the steps in MAINTENANCE.md, \"Reload by hand\"";
+const BY_HAND: &str = "take the steps in INSTALL.md, \"Reload by hand\"";
 
 pub(super) struct HaproxyLayout {
     pub launch: HaproxyLaunch,

@@ -121,7 +121,7 @@ impl ProvisionedKeys {
         }
         if pki.ca.lifetime.warning(wall()).is_some() {
             keys.warnings.push(format!(
-                "the CA {}, and no certificate outlasts it: MAINTENANCE.md, \"Replace the CA\"",
+                "the CA {}, and no certificate outlasts it: RARE-TASKS.md, \"Replace the CA\"",
                 pki.ca.lifetime.ending(wall())
             ));
         }

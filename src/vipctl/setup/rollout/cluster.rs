@@ -335,6 +335,6 @@ fn in_another_cluster(host: &Host) -> CliError {
     host.error(
         CliErrorKind::Refused,
         format!("the host that ssh reaches at {} belongs to another cluster, or to none", host.address),
-        "check where ssh logs in. For the cluster of a unit vipd@NAME, take the steps in MAINTENANCE.md by hand",
+        "check where ssh logs in. For the cluster of a unit vipd@NAME, take the steps in INSTALL.md, \"Routine work by hand\"",
     )
 }

@@ -56,8 +56,7 @@ impl PackageArguments {
         let content = read(&self.file, BYTES_MAX)?;
         let Some((format, _)) = FORMATS.into_iter().find(|(_, magic)| content.starts_with(magic)) else {
             let cause = format!("{} is neither a .deb nor an .rpm", self.file.display());
-            let next =
-                "name a package. For the archive, take the steps in MAINTENANCE.md, \"Upgrade\", by hand";
+            let next = "name a package. For the archive, take the steps in INSTALL.md, \"Upgrade by hand\"";
             return Err(CliError::new(CliErrorKind::Usage, cause, next));
         };
         Ok(PackageRollout::new(content.into(), format))
@@ -190,9 +189,9 @@ fn check_version(member: &MemberStatus, version: &str) -> Result<(), CliError> {
     };
     let (Some(running), Some(new)) = (release(&member.version), release(version)) else { return Ok(()) };
     let next = if new < running {
-        "take the steps in MAINTENANCE.md, \"Downgrade\""
+        "take the steps in RARE-TASKS.md, \"Downgrade\""
     } else if new.0 == running.0 && new.1 - running.1 > 1 {
-        "upgrade one version at a time, or see MAINTENANCE.md, \"Skip a version\""
+        "upgrade one version at a time, or see RARE-TASKS.md, \"Skip a version\""
     } else {
         return Ok(());
     };

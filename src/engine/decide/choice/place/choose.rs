@@ -1,7 +1,7 @@
 //! Decides whether clients leave a member, and where they go. [`choose`] is a pure function, and is the same for the VIP, a
 //! route table and an Elastic IP.
 //!
-//! The numbers are those of the rules in HOW-IT-WORKS.md and CHOICE-RULES.md.
+//! The numbers are those of the rules in MOVES.md and CHOICE-RULES.md.
 //!
 //! | step | rules | here |
 //! |---|---|---|

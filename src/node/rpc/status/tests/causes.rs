@@ -229,16 +229,6 @@ fn a_second_haproxy_degrades_the_group() {
 }
 
 #[test]
-fn the_manual_lists_every_key() {
-    let page = include_str!("../../../../../docs/VIPCTL.md");
-    for kind in <ProblemKind as strum::VariantArray>::VARIANTS {
-        let severity = proto::Problem::new(*kind, "").severity;
-        let row = page.lines().find(|line| line.starts_with(&format!("| `{severity}` |"))).unwrap();
-        assert!(row.contains(&format!("`{}`", kind.into_str())), "{kind:?}");
-    }
-}
-
-#[test]
 fn a_down_backend_is_a_warning() {
     let mut scene = Scene::steady();
     let backends = proto::Backends { on_backups: vec!["mail".into()], ..Default::default() };

@@ -11,9 +11,13 @@ use crate::rollout::RolloutOptions;
 
 /// Check, install and reload HAProxy's files, and go back on every host if one is worse than before
 ///
-/// Every host's HAProxy checks the files together first. Each then replaces the file that HAProxy reads, and gets its owner and
-/// mode. The old haproxy.cfg stays beside it, with .old appended. A host that has the files already is reloaded too. A witness is
-/// left out. With --dry-run, the command shows what would change in the files.
+/// Every host's HAProxy checks the files together first. A new file that no HAProxy reads is refused, because its path is
+/// probably wrong. Each file keeps the owner, mode and SELinux label of the one that it replaces, and only HAProxy's master can read
+/// a key at a new place. A host that has the files already is reloaded too. A witness is left out.
+///
+/// The old haproxy.cfg stays beside the new one, with .old appended. The previous versions of all files stay in the directory
+/// .rollout beside each, which only root can read. With --dry-run, the command shows what would change in the files, except in those
+/// with a key.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

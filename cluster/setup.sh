@@ -7,6 +7,7 @@
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   linters    ruff and mypy, which check the Python files, each in a virtual environment
 #   awscli     another one with the AWS CLI, for the commands of docs/INSTALL.md; keepalived calls it in the failover benchmark
+#   acme       another one with certbot, and the test CA pebble, unpacked from Debian's package
 #   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
 #              not run here
 #   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;
@@ -23,6 +24,7 @@ set -euo pipefail
 
 MOTO_VERSION=5.2.7
 AWSCLI_VERSION=1.46.3
+CERTBOT_VERSION=5.12.1
 RUFF_VERSION=0.17.8
 MYPY_VERSION=2.5.0
 CARGO_DENY_VERSION=0.22.3
@@ -135,6 +137,18 @@ setup_promtool() {
     dir="$(mktemp -d)"
     setup_unpack "$dir" prometheus prometheus-blackbox-exporter
     install -D -m 755 -t "$bin" "$dir"/usr/bin/{promtool,prometheus,prometheus-blackbox-exporter}
+    rm -rf "$dir"
+}
+
+setup_acme() {
+    local bin dir
+    setup_venv certbot certbot "$CERTBOT_VERSION" "certbot==$CERTBOT_VERSION"
+    bin="$(setup_tools_dir)/bin"
+    if [[ -x "$bin/pebble-challtestsrv" ]]; then return 0; fi
+    echo "setup: taking pebble out of Debian's package, into $bin" >&2
+    dir="$(mktemp -d)"
+    setup_unpack "$dir" pebble
+    install -D -m 755 -t "$bin" "$dir"/usr/bin/{pebble,pebble-challtestsrv}
     rm -rf "$dir"
 }
 
@@ -334,7 +348,7 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        moto | awscli | linters | promtool | firewalls | openssh | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
+        moto | awscli | acme | linters | promtool | firewalls | openssh | cargo-deny | cargo-fuzz | mdbook | debian-13 | newest-haproxy | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

@@ -27,7 +27,7 @@ source cluster/scripts/targets.sh
 # A test may use only the tools of its own tier (tests/common/tool.rs).
 DEFAULT_TOOLS=(haproxy iproute2 nftables ethtool ca-certificates util-linux procps curl jq python3 systemd systemd-container
     dpkg-dev promtool awscli)
-RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh newest-haproxy released)
+RELEASE_TOOLS=("${DEFAULT_TOOLS[@]}" moto rpm firewalls keepalived openssh acme newest-haproxy released)
 
 # The tests of one program mostly wait for a timeout or for another process, so more of them run at once than there are cores.
 threads=$(($(nproc) > 6 ? $(nproc) : 6))

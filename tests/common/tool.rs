@@ -12,6 +12,7 @@ const TIER_TOOLS_VARIABLE: &str = "VIPD_TOOLS";
 /// Each tool's name in the tests, its name in `cluster/setup.sh`, and its place.
 const TOOLS: &[(&str, &str, Place)] = &[
     ("aws", "awscli", Place::Cache("awscli/bin/aws")),
+    ("certbot", "acme", Place::Cache("certbot/bin/certbot")),
     ("ethtool", "ethtool", Place::System),
     ("firewalls", "firewalls", Place::Cache("tools/firewalls")),
     ("haproxy", "haproxy", Place::System),
@@ -19,6 +20,8 @@ const TOOLS: &[(&str, &str, Place)] = &[
     ("moto-python", "moto", Place::Cache("moto/bin/python")),
     ("newest-haproxy", "newest-haproxy", Place::Cache("tools/newest-haproxy/bin/haproxy")),
     ("openssh", "openssh", Place::Cache("tools/openssh.tar")),
+    ("pebble", "acme", Place::Cache("tools/bin/pebble")),
+    ("pebble-challtestsrv", "acme", Place::Cache("tools/bin/pebble-challtestsrv")),
     ("prometheus", "promtool", Place::Cache("tools/bin/prometheus")),
     ("prometheus-blackbox-exporter", "promtool", Place::Cache("tools/bin/prometheus-blackbox-exporter")),
     ("promtool", "promtool", Place::Cache("tools/bin/promtool")),

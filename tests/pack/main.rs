@@ -14,6 +14,7 @@
 //!   several_clusters  several clusters on one host
 //!   manual_setup      three booted hosts in the lab's VPC, set up by the steps of docs/INSTALL.md
 //!   init_and_install  the same hosts, set up by the README's commands: vipctl init and apply.sh
+//!   shop              the manual's example: its haproxy.cfg, a new certificate, ACME and a deploy, under HTTPS load
 //!   apply             a new port without the CA's key, replaced hosts and a revocation, over OpenSSH and under load
 //!   rollout           an upgrade, good and bad files of HAProxy, and reboots, over OpenSSH and under load
 //!   rollout_files     a set of files that is installed, restored and undone beside one real HAProxy
@@ -52,6 +53,7 @@ mod rpm_and_archive;
 mod sd_notify;
 mod several_clusters;
 mod shipped_files;
+mod shop;
 mod terraform;
 mod trial;
 mod vipd_unit;

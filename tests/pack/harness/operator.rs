@@ -37,7 +37,7 @@ systemd-run /usr/sbin/sshd -D -f /dev/null -h /run/host-key -o AuthorizedKeysFil
 until ss -Hltn 'sport = 22' | grep -q .; do sleep 0.1; done
 "#;
 
-/// The operator's `ssh_config`. People force a terminal for sudo's sake, and SETUP.md advises the shared connection.
+/// The operator's `ssh_config`. People force a terminal for sudo's sake, and share connections for speed.
 const SSH_CONFIG: &str =
     "User ec2-user\nIdentityFile HOME/id\nUserKnownHostsFile HOME/known\nStrictHostKeyChecking accept-new
 RequestTTY force\nControlMaster auto\nControlPath HOME/%h\nControlPersist 20s\n";
@@ -83,8 +83,13 @@ impl<'a> Operator<'a> {
         self.put_program("ssh", "#!/bin/sh\nexec /usr/bin/ssh -F ~/config \"$@\"\n");
     }
 
-    fn put_program(&self, name: &str, script: &str) {
-        std::fs::write(self.home.join(name), script).unwrap();
+    pub fn put(&self, name: &str, content: &str) {
+        std::fs::write(self.home.join(name), content).unwrap();
+    }
+
+    /// Puts a script on the `PATH`.
+    pub fn put_program(&self, name: &str, script: &str) {
+        self.put(name, script);
         std::fs::set_permissions(self.home.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
 

@@ -266,7 +266,8 @@ fn docs_named_in_the_source_exist() {
     let directories = ["src", "tests", "benches", "proto", "cluster"];
     let (mut named, mut wrong) = (0, Vec::new());
     for path in directories.iter().flat_map(|directory| all_files(&root.join(directory))).filter(is_text) {
-        let text = text_of(&path);
+        // A string literal can go on in the next line.
+        let text: String = text_of(&path).split("\\\n").map(str::trim_start).collect();
         for (at, extension) in text.match_indices(".md") {
             let stem = text[..at].rsplit(|c: char| !(c.is_ascii_uppercase() || c == '-')).next();
             let Some(stem) = stem.filter(|stem| !stem.is_empty()) else { continue };

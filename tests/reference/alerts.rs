@@ -17,7 +17,6 @@ fn in_words(template: &str) -> String {
         let (action, rest) = part.split_once(" }}").unwrap();
         text += &match action.strip_prefix("$labels.") {
             Some("job") => "CLUSTER".to_owned(),
-            Some("instance") => "MEMBER".to_owned(),
             Some(label) => label.to_uppercase(),
             None if action.ends_with("humanizeDuration") => "TIME".to_owned(),
             None if action.starts_with("$value") => "N".to_owned(),

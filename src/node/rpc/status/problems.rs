@@ -191,7 +191,7 @@ impl StatusInputs<'_> {
             names.pick("its", "their")
         );
         let remedy = format!(
-            "if you still have the old data directories, put them back. Otherwise bootstrap a new cluster on {}: RUNBOOK.md, \
+            "if you still have the old data directories, put them back. Otherwise bootstrap a new cluster on {}: RARE-TASKS.md, \
              \"A majority is lost for good\"",
             self.config.member
         );

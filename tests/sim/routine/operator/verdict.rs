@@ -1,4 +1,4 @@
-//! Checks the verdict at the end of a cell: `status` has the word that RUNBOOK.md gives for what the clients get.
+//! Checks the verdict at the end of a cell: `status` has the word that VIPCTL.md gives for what the clients get.
 //!
 //! [`Operator::is_invisible`] lists the exceptions, and so does LIMITS.md, "What vipd cannot see".
 

@@ -29,7 +29,8 @@ pub(super) fn changes(entries: &TimelineRecords) -> Vec<(TimeSpan, proto::Cluste
         if !matches!(event, TimelineEvent::Change { .. }) {
             continue;
         }
-        match changes.iter_mut().rfind(|change| change.event == event) {
+        // Any other change ends a row. Otherwise the way back of a rollout would join that of the one before.
+        match changes.last_mut().filter(|change| change.event == event) {
             Some(change)
                 if at.0 - change.last_at.0 < ROLLOUT_GAP_MAX_MS && !change.members.contains(&member) =>
             {

@@ -388,6 +388,25 @@ fn one_rollout_is_one_row() {
 }
 
 #[test]
+fn two_failed_rollouts_keep_their_own_hosts() {
+    let members = ["a", "b"].map(|name| member(name, 0));
+    for (second, host, files) in
+        [(10, 1, "new"), (20, 1, "old"), (30, 1, "new"), (40, 0, "new"), (50, 0, "old"), (60, 1, "old")]
+    {
+        let change = TimelineEvent::Change { files: files.to_owned(), operator: "alice".to_owned() };
+        members[host].timeline.add(wall(second), change);
+        members[0].meets(&members[host]);
+    }
+    let expected = [
+        "10: HAProxy on a and b runs old",
+        "10: HAProxy on b and a runs new",
+        "0: HAProxy on b runs old",
+        "0: HAProxy on b runs new",
+    ];
+    assert_eq!(members[0].events(), expected);
+}
+
+#[test]
 fn a_frontend_that_fails_on_and_off_takes_one_entry() {
     let mut a = member("a", 0);
     for turn in 1..=500 {

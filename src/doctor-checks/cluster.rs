@@ -194,7 +194,7 @@ fn targets(status: &proto::Status) -> DoctorFinding {
         check,
         found,
         "the cluster tolerates fewer failures than it was built for",
-        "vipctl undrain NAME",
+        "when the work on a drained member is done, run vipctl undrain with its name",
     )
 }
 

@@ -77,10 +77,10 @@ fn certificate(subject: &str) -> (String, String) {
     (certificate.clone(), certificate + &key.serialize_pem())
 }
 
-/// Makes a new `shop.pem`, which the operator's curl trusts from now on.
-fn issue(operator: &Operator<'_>, subject: &str) {
-    let (certificate, with_key) = certificate(subject);
-    operator.put("shop.pem", &with_key);
+/// Makes a new certificate in `file`, which the operator's curl trusts from now on.
+fn issue(operator: &Operator<'_>, file: &str) {
+    let (certificate, with_key) = certificate(file);
+    operator.put(file, &with_key);
     operator.put("newest.crt", &certificate);
     operator.ok("cat newest.crt >>trusted.pem");
 }
@@ -119,7 +119,7 @@ fn set_up(operator: &Operator<'_>) {
         .replace("10.0.1.30", "10.0.4.10")
         .replace("10.0.2.30", "10.0.9.10");
     operator.put("haproxy.cfg", &file);
-    issue(operator, "first");
+    issue(operator, "shop.pem");
     operator.ok(r#"sed -i /RequestTTY/d config; mkdir answers
         printf 'cacert = %s/trusted.pem\nresolve = shop.example.com:443:192.168.77.10\n' "$HOME" >.curlrc"#);
 
@@ -147,13 +147,11 @@ fn doctor_has_no_advice_for_haproxy(operator: &Operator<'_>) {
 }
 
 fn a_certificate_comes_and_goes(operator: &Operator<'_>) {
-    operator.ok("cp shop.pem first.pem");
-    issue(operator, "second");
+    issue(operator, "shop.pem.new");
     operator.ok(&documented_command(WEEKLY, "vipctl rollout haproxy --with"));
-    assert_presented(operator, "shop.pem");
+    assert_presented(operator, "shop.pem.new");
     operator.ok(&documented_command(WEEKLY, "vipctl rollout haproxy --undo"));
-    assert_presented(operator, "first.pem");
-    operator.ok("mv first.pem shop.pem");
+    assert_presented(operator, "shop.pem");
 }
 
 /// The rollout in the middle reloads every HAProxy, and brings the lines for ACME.

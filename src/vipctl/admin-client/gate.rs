@@ -39,7 +39,7 @@ pub async fn ask(client: &VipctlAdminClient, question: InServiceQuery) -> Result
         {
             return Err(CliError::new(CliErrorKind::Refused, cause, format!("{GO_BACK}; {IF_MAINTENANCE}")));
         }
-        let next = "repair it, or wait for it with --wait 5m, before you replace or upgrade another host; vipctl status shows more";
+        let next = "repair it, or give it more time with --wait, before you replace or upgrade another host; vipctl status shows more";
         return Err(CliError::new(CliErrorKind::Refused, cause, next));
     }
     if all && !votes {

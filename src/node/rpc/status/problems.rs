@@ -173,7 +173,7 @@ impl StatusInputs<'_> {
         let port = self.config.peer_listen.port();
         Problem::new(ProblemKind::NoQuorum, summary)
             .of_members(not_reporting)
-            .with_remedy(format!("start vipd on {silent}"))
+            .with_remedy(format!("start vipd on {silent}, or the host if it is off"))
             .with_remark(format!("if vipd runs there, check TCP {port} between the members"))
             .with_remark("RUNBOOK.md, \"No quorum\", says when to run vipctl rescue, and what to do if those hosts are lost")
     }

@@ -407,8 +407,7 @@ fn fault_66_history_drops_old_request_ids_first() {
 fn the_first_problem_names_the_next_step() {
     let mut scene = Scene::new();
     let first = |scene: &Scene| scene.view().status().problems[0].clone();
-    let next =
-        "; start vipd on az-b and az-c; if vipd runs there, check TCP 7400 between the members; RUNBOOK.md";
+    let next = "; start vipd on az-b and az-c, or the host if it is off; if vipd runs there, check TCP 7400 between the members; RUNBOOK.md";
     assert!(first(&scene).contains(next), "{}", first(&scene));
     // The status must not advise replacing the others, because az-a itself may be the partitioned member.
     let all = scene.view().status().problems;

@@ -273,12 +273,9 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
         let left = relay.ends_in_s.map_or_default(|s| format!("; what is left in {s} s is reset"));
         let connections = render::connections(relay.connections);
         notes.push(format!("still serves {connections} from before a move{left}"));
-        notes.extend(
-            relay
-                .keep_with
-                .as_ref()
-                .map(|command| format!("{command} keeps them, and puts the owner's under that limit")),
-        );
+        notes.extend(relay.keep_with.as_ref().map(|command| {
+            format!("{command} saves them, but starts the same countdown for the present owner's connections")
+        }));
     }
     if let Some(to) = forwarding(m) {
         notes.push(format!("clients' packets enter here, and are forwarded to {to}"));

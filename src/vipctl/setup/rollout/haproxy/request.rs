@@ -10,8 +10,8 @@ use vipctl_hosts::host::Host;
 /// A request that hangs must not keep a bad file in service.
 const TRY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many lines of a failed `--try` are shown.
-const TRY_LINES: usize = 3;
+/// How many of the last lines of a failed `--try` are shown. curl follows the cause of a TLS error with five lines of advice.
+const TRY_LINES: usize = 8;
 
 pub(super) async fn run(host: &Host, request: &str) -> Result<(), CliError> {
     let mut shell = tokio::process::Command::new("sh");

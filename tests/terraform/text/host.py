@@ -25,6 +25,7 @@ STAND_INS = {
     # A service sees the configuration that it had at its restart.
     "systemctl": """#!/bin/sh -e
 echo "$*" >>/var/log/systemctl
+if [ "$*" = 'enable --now vipd' ] && [ -e /run/vipd-crashes ]; then exit 1; fi
 if [ "$1" = restart ]; then shift; for name; do cp -r "/etc/$name" /run; done; fi
 """,
 }

@@ -148,6 +148,12 @@ class BootScript(unittest.TestCase):
         self.assertEqual(host.read("/run/setup"), ACCEPTED["own_file"]["setup_script"].replace(ODD, WRITTEN))
         self.assertIn(f"--name {SECRET} --with-decryption", host.read("/var/log/aws"))
 
+    def test_a_crash_during_the_start_does_not_give_the_host_up(self) -> None:
+        host = self.new_host()
+        host.use_own_image()
+        host.write("/run/vipd-crashes", "")
+        self.boot(host, "own_file")
+
     def test_text_from_windows_works(self) -> None:
         host = self.new_host()
         host.use_own_image()

@@ -53,6 +53,11 @@ async fn each_change_is_a_new_revision() {
     assert!(revisions().len() == 3 && revisions()[0] == first[0] && revisions()[2] != first[0]);
     machine.init(&[&["--offline", "--clients=10.1.0.0/16"]]).await;
     assert_eq!(revisions().len(), 4, "a change that concerns only AWS counts too");
+
+    // A clean merge leaves a colleague's revision last, and `init` sees no change. That colleague's copy must become outdated.
+    machine.shell("echo 7 >>edge/revisions");
+    machine.edit_and_init("", "").await;
+    assert!(matches!(revisions()[..], [_, _, _, _, 7, _]), "{:?}", revisions());
 }
 
 #[tokio::test]

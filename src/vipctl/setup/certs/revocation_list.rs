@@ -27,8 +27,8 @@ impl RevocationListFile {
         let refused = |why: String, next| {
             CliError::new(CliErrorKind::Refused, format!("{}: {why}", path.display()), next)
         };
-        let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
-                      only if it never was a revocation list";
+        let broken = "restore the list from a backup, or from git after a merge: without it, members would accept its certificates \
+                      again; move the file away only if it never was a revocation list";
         let listed = match vipd_config::file::read(&path).map(|pem| revoked(&pem)) {
             Ok(Ok(entries)) => Some(entries),
             Ok(Err(_)) if record.has_revocations() => None,

@@ -83,7 +83,7 @@ pub fn run(arguments: &InitArguments, output: OutputFormat) -> Result<ExitCode, 
     let run = history.next(setup, departures.all);
     added::update(dir, &run.setup, history.provided.as_ref())?;
     files::write_description(dir, &text)?;
-    let revisions = revisions::update(dir, last.is_none() || !changes.is_empty(), &run.setup)?;
+    let revisions = revisions::update(dir, &run.setup)?;
     let has_new_list = files::has_new_list(dir, &run.setup.blueprint)?;
     files::write_bundles(&pki, &run, &keys, history.first.as_ref(), &revisions)?;
     pki.write_record()?;

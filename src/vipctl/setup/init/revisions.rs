@@ -23,16 +23,23 @@ pub(super) fn read(dir: &Path) -> Vec<u32> {
     text.lines().filter_map(|line| line.trim().parse().ok()).collect()
 }
 
-/// Adds a revision if `setup` has changed, and returns all. A change that concerns only AWS counts too, because the hosts
-/// are the only place where an outdated copy can learn of it.
-pub(super) fn update(dir: &Path, has_changed: bool, setup: &ClusterSetup) -> Result<Vec<u32>, CliError> {
+/// Adds a revision unless the last one stands for `setup`, and returns all. A change that concerns only AWS counts too, because
+/// the hosts are the only place where an outdated copy can learn of it. So does the result of a merge, which neither copy has had.
+pub(super) fn update(dir: &Path, setup: &ClusterSetup) -> Result<Vec<u32>, CliError> {
     let mut known = read(dir);
-    if known.is_empty() || has_changed {
-        // The earlier revisions are part of the checksum, so that a return to an earlier cluster is a new revision.
-        known.push(crc32fast::hash(json::pretty(&(&known, setup))?.as_bytes()));
-        known.drain(..known.len().saturating_sub(KEPT));
-        let lines: Vec<String> = known.iter().map(u32::to_string).collect();
-        replace(&dir.join(FILE), (lines.join("\n") + "\n").as_bytes(), 0o644, None)?;
+    if let Some((last, earlier)) = known.split_last()
+        && *last == revision(earlier, setup)?
+    {
+        return Ok(known);
     }
+    known.drain(..known.len().saturating_sub(KEPT - 1));
+    known.push(revision(&known, setup)?);
+    let lines: Vec<String> = known.iter().map(u32::to_string).collect();
+    replace(&dir.join(FILE), (lines.join("\n") + "\n").as_bytes(), 0o644, None)?;
     Ok(known)
+}
+
+/// The earlier revisions are part of the checksum, so that a return to an earlier cluster is a new revision.
+fn revision(earlier: &[u32], setup: &ClusterSetup) -> Result<u32, CliError> {
+    Ok(crc32fast::hash(json::pretty(&(earlier, setup))?.as_bytes()))
 }

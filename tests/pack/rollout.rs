@@ -118,6 +118,20 @@ fn a_good_file_keeps_its_owner_and_mode(operator: &Operator<'_>, hosts: &[Booted
     assert!(warnings.contains("az-c: vipd cannot tell") && !warnings.contains("az-b"), "{warnings}");
 }
 
+fn an_owner_that_serves_comes_last(operator: &Operator<'_>, owner: &Booted) {
+    owner.ok(&["sh", "-c", "echo nonsense >>/etc/vipd/vipd.toml; systemctl reload vipd; true"]);
+    until("the owner is out of service", BOUND * 2, || {
+        holds(status(operator)["members"][0]["not_in_service"] != "", String::new)
+    });
+    let page = roll(operator, "vipctl rollout haproxy haproxy.cfg --dry-run", 0);
+    assert_eq!(page["order"], json!(["az-b", "az-c", "az-a"]));
+    owner.ok(&[
+        "sh",
+        "-ec",
+        "sed -i '$d' /etc/vipd/vipd.toml; systemctl reload vipd; vipctl in-service --wait 1m",
+    ]);
+}
+
 fn bad_files_leave_the_old_one(operator: &Operator<'_>, hosts: &[Booted]) {
     for (edit, options, code, cause, bound) in [
         ("s/^frontend service/&\\n nonsense/", "", 4, "unknown keyword 'nonsense'", BOUND * 2),
@@ -220,6 +234,7 @@ fn rollouts_fail_no_request() {
         an_upgrade_moves_nobody(operator, hosts);
         hosts[2].ok(&["sh", "-ec", CONTAINER]);
         a_good_file_keeps_its_owner_and_mode(operator, hosts);
+        an_owner_that_serves_comes_last(operator, &hosts[0]);
         bad_files_leave_the_old_one(operator, hosts);
         a_full_disk_keeps_both_files(operator, hosts);
         a_killed_rollout_leaves_one_file(operator, hosts);

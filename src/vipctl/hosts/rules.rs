@@ -42,6 +42,13 @@ impl MemberStatus {
         self.is_reachable() && !self.haproxy_blamed
     }
 
+    /// Returns true if HAProxy gives the clients all that they expect, although the member may be out of service.
+    fn serves_in_full(&self) -> bool {
+        let is_broken = self.rejections.as_ref().is_some_and(|verdict| !verdict.broken_by_reload.is_empty());
+        let has_all_parts = self.declared_parts().iter().all(|part| part.is_served() || !part.expected);
+        self.has_working_haproxy() && has_all_parts && !is_broken
+    }
+
     /// Describes something that `other` has, and this member lacks. `other` is this member before its step, or one that leaves.
     pub fn shortfall_against(&self, other: &Self) -> Option<String> {
         if other.is_in_service() {
@@ -105,6 +112,10 @@ pub enum AbsenceObjection {
 }
 
 impl ClusterStatus {
+    pub fn is_serving_owner(&self, name: &Name) -> bool {
+        self.is_owner(name) && self.member(name).is_some_and(MemberStatus::serves_in_full)
+    }
+
     /// Checks that the cluster can do without the member `name` for a while, as during a reboot.
     pub fn check_absence(&self, name: &Name) -> Result<(), AbsenceObjection> {
         if let Some(missed) = voter_missed_by_restart(&self.members, name) {

@@ -82,6 +82,15 @@ fn members_out_of_service_come_first_and_the_owner_last() {
 }
 
 #[test]
+fn an_owner_can_serve_while_it_is_out_of_service() {
+    for (letters, serves) in [("sss", true), ("oss", true), ("uss", false), ("xss", false)] {
+        let status = cluster(letters);
+        assert_eq!(status.is_serving_owner(&name(0)), serves, "{letters}");
+        assert!(!status.is_serving_owner(&name(1)));
+    }
+}
+
+#[test]
 fn gathered_elastic_ips_draw_an_advice() {
     for (letters, routing, holders, is_advised) in [
         ("sss", "zonal", [0, 1, 2], false),

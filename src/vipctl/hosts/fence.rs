@@ -15,7 +15,14 @@ use crate::shell::{HostCommand, ShellError};
 
 /// How long a run waits for the command of another one.
 const BUSY_WAIT: Duration = Duration::from_mins(1);
+
+/// How long a run waits for the end of a `rollout haproxy`. The limit is for one whose operator's machine has gone to sleep.
+const FILES_WAIT: Duration = Duration::from_mins(3);
+
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The name of each run that changes HAProxy's files begins with this.
+pub const HAPROXY_ROLLOUT: &str = "vipctl rollout haproxy";
 
 /// An id is a time in milliseconds, times this, plus a random number below this. The time orders two runs even if they have
 /// no host in common. The random number keeps two runs apart that have found the same ids.
@@ -48,12 +55,40 @@ pub async fn wait_until_idle(
         let Some((host, busy)) = hosts.iter().zip(&found).find(|(_, description)| description.is_busy) else {
             return Ok(found);
         };
-        let error = ShellError::Busy(busy.latest_run.name.clone());
+        let error = ShellError::Busy(format!("{} ({})", busy.step, busy.latest_run.name));
+        let kill = host.line(&["kill", "--", &format!("-{}", busy.process_group)].map(str::to_owned));
         if Instant::now() >= deadline {
-            return Err(host.error(CliErrorKind::Refused, &error, error.advice(&host.address)));
+            let next = format!("wait for that command, or end it with {kill}. Then run this one again");
+            return Err(host.error(CliErrorKind::Refused, &error, next));
         }
         if let Some(on_wait) = on_wait.take() {
-            on_wait(&format!("waiting for {}, where {error}", host.name));
+            on_wait(&format!("waiting for {}, where {error}. To end that command: {kill}", host.name));
+        }
+        sleep(BUSY_POLL_INTERVAL).await;
+    }
+}
+
+/// Lets a `rollout haproxy` that is under way end first. A run that took it over would cancel its way back, and only another
+/// `rollout haproxy` can deal with its files. `say` learns of a wait, and of files that stay unfinished.
+pub async fn yield_to_haproxy_rollout(hosts: &[Rc<Host>], mut say: impl FnMut(&str)) -> Result<(), CliError> {
+    let deadline = Instant::now() + FILES_WAIT;
+    let mut has_waited = false;
+    loop {
+        let found = describe_all(hosts).await?;
+        let Some((host, open)) = hosts.iter().zip(&found).find(|(_, found)| found.has_unfinished_files)
+        else {
+            return Ok(());
+        };
+        let is_under_way = open.is_logged_in && open.latest_run.name.starts_with(HAPROXY_ROLLOUT);
+        if !is_under_way || Instant::now() >= deadline {
+            say(&format!(
+                "warning: {} has the files of an unfinished rollout. Run that rollout again, or {HAPROXY_ROLLOUT} --undo",
+                host.name
+            ));
+            return Ok(());
+        }
+        if !std::mem::replace(&mut has_waited, true) {
+            say(&format!("waiting for the end of {}", open.latest_run.name));
         }
         sleep(BUSY_POLL_INTERVAL).await;
     }

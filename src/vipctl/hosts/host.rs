@@ -1,13 +1,13 @@
 //! One member's host. It keeps the login, limits each command's time, and turns failures into errors.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipd_model::Name;
 
@@ -27,6 +27,9 @@ pub const QUERY_LIMIT: Duration = Duration::from_secs(30);
 /// How long a change may wait for the command of another run. `session.sh` gives up a little sooner.
 const LOCK_LIMIT: Duration = Duration::from_secs(65);
 
+/// A firewall or sshd may have closed a login that has been idle for longer than this.
+const IDLE_TRUST: Duration = Duration::from_secs(10);
+
 /// How long a drain may take to end the last connection. With zonal routing, vipd itself sets no limit.
 pub const DRAIN_LIMIT: Duration = Duration::from_hours(1);
 
@@ -39,6 +42,7 @@ pub struct Host {
     connector: Rc<dyn HostConnector>,
     /// `None` before the login, and after a lost connection.
     shell: Mutex<Option<Box<dyn HostShell>>>,
+    last_used: Cell<Instant>,
     run: RefCell<Option<RunIdentity>>,
     /// The name of the run that has taken over.
     later_run: RefCell<Option<String>>,
@@ -53,6 +57,13 @@ pub struct HostDescription {
     pub latest_run: RunIdentity,
     /// A change of that run has not ended yet.
     pub is_busy: bool,
+    /// Its last change, and the process group in which that runs. Both are empty after a reboot.
+    pub step: String,
+    pub process_group: String,
+    /// The login of that change has not ended.
+    pub is_logged_in: bool,
+    /// `rollout haproxy` has installed files, and has neither kept them nor taken them back.
+    pub has_unfinished_files: bool,
     pub boot_id: String,
     pub shutdown: Option<PendingShutdown>,
     /// When a rollout has drained the member (RFC 3339), unless it has undrained it too.
@@ -72,6 +83,7 @@ impl Host {
             address,
             connector,
             shell: Mutex::default(),
+            last_used: Cell::new(Instant::now()),
             run: RefCell::default(),
             later_run: RefCell::default(),
             endpoint: RefCell::default(),
@@ -109,6 +121,10 @@ impl Host {
 
     /// Runs `command`, and logs in again if necessary. Only the operator's own command may have `Duration::MAX` as its limit.
     pub async fn try_run(&self, command: &HostCommand, limit: Duration) -> Result<CommandOutput, ShellError> {
+        // If the login is gone, this query notices that, so that the command gets a new one.
+        if !command.is_repeatable && self.last_used.get().elapsed() > IDLE_TRUST {
+            let _ = self.run_once(&HostCommand::query(["true"]), QUERY_LIMIT).await;
+        }
         let result = match self.run_once(command, limit).await {
             Err(ShellError::Lost(_)) if command.is_repeatable => self.run_once(command, limit).await,
             result => result,
@@ -130,6 +146,7 @@ impl Host {
         let limit = if command.change.is_some() { limit.saturating_add(LOCK_LIMIT) } else { limit };
         let run = self.run.borrow().clone();
         let result = timeout(limit, shell.run(command, run.as_ref())).await;
+        self.last_used.set(Instant::now());
         let result = result.map_err(|_| ShellError::TimedOut(limit.as_secs()))?;
         if !matches!(result, Err(ShellError::Lost(_))) {
             *slot = Some(shell);
@@ -157,6 +174,10 @@ impl Host {
         Ok(HostDescription {
             latest_run: RunIdentity { id: text("run").parse().unwrap_or_default(), name: text("run_name") },
             is_busy: output.value("busy").is_some(),
+            step: text("step"),
+            process_group: text("group"),
+            is_logged_in: output.value("logged_in").is_some(),
+            has_unfinished_files: output.value("unfinished").is_some(),
             boot_id: text("boot"),
             shutdown: match output.value("shutdown") {
                 None => None,

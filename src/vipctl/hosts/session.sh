@@ -15,6 +15,12 @@ state=${VIPCTL_ROOT:-}/run/vipctl
 # This directory has what must outlast a reboot.
 saved=${VIPCTL_ROOT:-}/var/lib/vipctl
 mkdir -p -m 755 "$state" && session=$(mktemp -d "$state/session.XXXXXX") || exit 1
+# On a full file system, every command would seem to have printed nothing.
+if ! echo >"$session/output"; then
+    echo 'make room in /run, which is full' >&2
+    rm -rf "$session"
+    exit 1
+fi
 pulse=''
 
 clean_up() {
@@ -54,14 +60,18 @@ respond() {
     input=$1 errors=$2
     shift 2
     rm -f "$session/output" "$session/errors" "$session/refusal"
+    : >"$session/errors"
     start_pulse
     if [ "$errors" = aloud ]; then
-        ("$@") <"$input" >"$session/output"
-    else
-        ("$@") <"$input" >"$session/output" 2>"$session/errors"
+        tail -c +1 -s 0.1 --pid="$pulse" -f "$session/errors" >&2 </dev/null &
     fi
+    ("$@") <"$input" >"$session/output" 2>>"$session/errors"
     code=$?
     stop_pulse
+    if [ "$errors" = aloud ]; then
+        wait
+        rm "$session/errors"
+    fi
     for part in output errors refusal; do
         printf '\n%s %s\n' "$mark" $part
         [ ! -s "$session/$part" ] || cat "$session/$part"
@@ -100,6 +110,9 @@ change() {
         printf '%s %s\n' "$1" "$2" >"$session/run" && mv "$session/run" "$state/run" || exit 1
         mkdir -p -m 755 "$saved" && cp "$state/run" "$saved/run"
     fi
+    # Another run may have to name this step, and to see whether this login lasts.
+    read -r _ _ _ _ group _ </proc/$$/stat
+    printf '%s %s %s\n' $$ "$group" "$3" >"$state/step"
     [ -z "$3" ] || logger -t vipctl -- "$2: $3" 2>/dev/null
     shift 3
     # A daemon that COMMAND starts must not inherit the lock. This shell keeps it, so it must not exec COMMAND either.
@@ -112,6 +125,11 @@ describe() {
     echo "run=$latest"
     printf 'run_name=%s\n' "$latest_name"
     flock -n -s "$state/lock" true || echo busy=yes
+    if [ -s "$state/step" ] && read -r shell group step <"$state/step"; then
+        printf 'group=%s\nstep=%s\n' "$group" "$step"
+        ! kill -0 "$shell" || echo logged_in=yes
+    fi
+    [ ! -e "$saved/haproxy-unfinished.json" ] || echo unfinished=yes
     echo "boot=$(cat "${VIPCTL_ROOT:-}/proc/sys/kernel/random/boot_id")"
     [ ! -e "$saved/drained" ] || echo "drained_at=$(cat "$saved/drained")"
     # While a program such as unattended-upgrades delays a shutdown, only logind knows of it.

@@ -3,6 +3,8 @@
 use tempfile::TempDir;
 
 use super::*;
+use crate::fence;
+use crate::host::{Host, QUERY_LIMIT};
 
 struct LocalHost {
     root: TempDir,
@@ -27,10 +29,36 @@ impl LocalHost {
     }
 
     /// The stand-in for ssh greets, and counts the bytes that it passes on.
-    async fn log_in(&self) -> Box<dyn HostShell> {
+    fn connector(&self) -> SshConnector {
         let (root, shell) = (self.path(""), self.shell);
-        let ssh = format!("f() {{ printf Welcome; tee -a {root}/sent | VIPCTL_ROOT={root} {shell}; }}; f");
-        SshConnector::new(ssh).log_in("10.0.1.10").await.unwrap()
+        SshConnector::new(format!(
+            "f() {{ printf Welcome; tee -a {root}/sent | VIPCTL_ROOT={root} {shell}; }}; f"
+        ))
+    }
+
+    async fn log_in(&self) -> Box<dyn HostShell> {
+        self.connector().log_in("10.0.1.10").await.unwrap()
+    }
+
+    /// Returns the host with a login, in a run of `command`.
+    async fn in_run(&self, command: &str) -> Rc<Host> {
+        let hosts = [self.host()];
+        let found = fence::wait_until_idle(&hosts, |_| ()).await.unwrap();
+        fence::begin(&hosts, &found, command).await.unwrap();
+        Rc::clone(&hosts[0])
+    }
+
+    fn host(&self) -> Rc<Host> {
+        Rc::new(Host::new(Rc::new(self.connector()), "az-a".parse().unwrap(), "10.0.1.10".to_owned()))
+    }
+
+    async fn wait_for_file(&self, name: &str) {
+        let appears = async {
+            while !std::fs::exists(self.path(name)).unwrap() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(Duration::from_secs(30), appears).await.unwrap_or_else(|_| panic!("{name} does not appear"));
     }
 }
 
@@ -110,6 +138,77 @@ async fn a_change_holds_the_lock_and_its_daemon_does_not() {
     };
     tokio::join!(first.run(&change, Some(&identity)), watch).0.unwrap();
     assert_eq!(second.run(&describe, None).await.unwrap().value("busy"), None);
+}
+
+#[tokio::test]
+async fn a_command_that_prints_errors_outlasts_its_login() {
+    let host = LocalHost::new();
+    let mut session = host.log_in().await;
+    let script =
+        "cd $0; touch begun; until [ -e gone ]; do sleep 0.01; done; echo still here >&2; touch ended";
+    let command = HostCommand::query(["sh", "-c", script, &host.path("")]).aloud();
+    tokio::select! {
+        result = session.run(&command, None) => panic!("{result:?}"),
+        () = host.wait_for_file("begun") => drop(session),
+    }
+    std::fs::write(host.path("gone"), "").unwrap();
+    host.wait_for_file("ended").await;
+}
+
+#[tokio::test]
+async fn a_change_gets_a_new_login_if_the_idle_one_is_gone() {
+    let local = LocalHost::new();
+    let host = local.host();
+    let shell = host.run(&HostCommand::query(["sh", "-c", "echo $PPID"]), QUERY_LIMIT).await.unwrap().stdout;
+    kill_process(Pid::from_raw(shell.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_mins(6)).await;
+    tokio::time::resume();
+    assert!(host.run(&HostCommand::change("step", ["true"]), QUERY_LIMIT).await.unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn a_full_run_directory_is_named() {
+    let host = LocalHost::new();
+    let error = refusal_by(&format!("trap '' XFSZ; ulimit -f 0; VIPCTL_ROOT={} sh -s", host.path(""))).await;
+    assert!(error.to_string().contains("make room in /run"), "{error}");
+}
+
+#[tokio::test]
+async fn a_waiting_run_names_the_command_and_how_to_end_it() {
+    let local = LocalHost::new();
+    let (first, second) = (local.in_run("vipctl apply").await, [local.host()]);
+    let script = "cd $0; touch begun; until [ -e told ]; do sleep 0.01; done";
+    let command = HostCommand::change("install az-a", ["sh", "-c", script, &local.path("")]);
+    let wait = async {
+        local.wait_for_file("begun").await;
+        fence::wait_until_idle(&second, |line| std::fs::write(local.path("told"), line).unwrap()).await
+    };
+    tokio::try_join!(first.run(&command, QUERY_LIMIT), wait).unwrap();
+    let told = std::fs::read_to_string(local.path("told")).unwrap();
+    let kill = format!("sudo kill -- -{}", rustix::process::getpgrp().as_raw_nonzero());
+    assert!(told.contains("install az-a (vipctl apply by") && told.ends_with(&kill), "{told}");
+}
+
+#[tokio::test]
+async fn another_run_waits_only_for_a_rollout_of_files_that_is_under_way() {
+    let local = LocalHost::new();
+    let unfinished = local.path("var/lib/vipctl/haproxy-unfinished.json");
+    let _rollout = local.in_run(fence::HAPROXY_ROLLOUT).await;
+    let (hosts, mut said) = ([local.host()], Vec::new());
+    std::fs::write(&unfinished, "").unwrap();
+    let finish = |line: &str| {
+        said.push(line.to_owned());
+        std::fs::remove_file(&unfinished).unwrap();
+    };
+    fence::yield_to_haproxy_rollout(&hosts, finish).await.unwrap();
+
+    std::fs::write(&unfinished, "").unwrap();
+    let _later = local.in_run("vipctl rollout run").await;
+    fence::yield_to_haproxy_rollout(&hosts, |line| said.push(line.to_owned())).await.unwrap();
+    let [waited, warned] = &said[..] else { panic!("{said:?}") };
+    assert!(waited.starts_with("waiting for the end of vipctl rollout haproxy by"), "{waited}");
+    assert!(warned.ends_with("vipctl rollout haproxy --undo"), "{warned}");
 }
 
 #[tokio::test]

@@ -77,6 +77,7 @@ pub(crate) async fn run(
         Err(obstacle) => return Ok(ApplyEnd::Stopped(obstacle)),
     }
     let hosts = site.hosts();
+    fence::yield_to_haproxy_rollout(&hosts, |line| site.say(line)).await?;
     let found = fence::wait_until_idle(&hosts, |line| site.say(line)).await?;
     let found = fence::begin(&hosts, &found, "vipctl apply").await?;
     let shutdowns =

@@ -26,6 +26,7 @@ use clap::{Args, Subcommand};
 use vipctl_admin_client::GlobalArguments;
 use vipctl_common::error::{CliError, CliErrorKind};
 use vipctl_common::signals::InterruptSignals;
+use vipctl_hosts::fence;
 use vipctl_hosts::host::Host;
 use vipctl_hosts::ssh::SshConnector;
 use vipd_config::bundle::ClusterBlueprint;
@@ -164,6 +165,9 @@ pub(crate) async fn execute<A: RolloutAction>(
     cluster: &mut RolloutCluster,
 ) -> Result<(), CliError> {
     let refused = |error| CliError { kind: CliErrorKind::Refused, ..error };
+    if !A::COMMAND.starts_with(fence::HAPROXY_ROLLOUT) {
+        fence::yield_to_haproxy_rollout(&cluster.hosts, |line| cluster.page.heading(line)).await?;
+    }
     cluster.wait_until_idle().await?;
     action.check(cluster).await.map_err(refused)?;
     if cluster.page.is_dry_run() {

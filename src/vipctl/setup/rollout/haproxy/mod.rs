@@ -61,7 +61,7 @@ pub(crate) struct HaproxyRollout {
 }
 
 impl RolloutAction for HaproxyRollout {
-    const COMMAND: &'static str = "vipctl rollout haproxy";
+    const COMMAND: &'static str = fence::HAPROXY_ROLLOUT;
     const WITNESS_TURN: WitnessTurn = WitnessTurn::Never;
 
     async fn check(&mut self, cluster: &mut RolloutCluster) -> Result<(), CliError> {
@@ -116,6 +116,13 @@ impl RolloutAction for HaproxyRollout {
             }
         }
         Ok(())
+    }
+
+    /// An owner can be out of service for a reason that no file repairs, such as a full disk. Its clients must not be the ones who
+    /// test the files.
+    fn sort(cluster: &RolloutCluster, hosts: &mut [Rc<Host>]) {
+        cluster.sort(hosts, Self::WITNESS_TURN);
+        hosts.sort_by_key(|host| cluster.status.is_serving_owner(&host.name));
     }
 
     fn plan(&self, _: &RolloutCluster, host: &Host) -> String {

@@ -193,9 +193,8 @@ fn the_readmes_commands_set_up_a_vip() {
             holds(doctor.status.success(), || text(&doctor.stdout))
         });
         operator.ok("cp -r edge outdated");
-        let said = edit_and_apply(&operator, "$a [policy]\\nmin_hold_s = 7");
-        assert_eq!(said.matches("policy.min_hold_s").count(), hosts.len(), "{said}");
-        assert!(!said.contains("When all members are installed"), "{said}");
+        edit_and_apply(&operator, "$a [policy]\\nmin_hold_s = 7");
+        assert!(hosts.iter().all(|host| host.ok(&["cat", "/etc/vipd/vipd.toml"]).contains("min_hold_s = 7")));
         an_outdated_bundle_needs_roll_back(&operator, &hosts[0]);
         renewing_keeps_the_configuration(&operator, &hosts[0]);
     });
@@ -234,8 +233,8 @@ fn set_up_with_canary(operator: &Operator<'_>, hosts: &[Booted]) {
         edit_haproxy_cfg(host, &format!("$a backend canary\\n server canary {APPLICATION}"));
     }
     let lines = readme_lines().into_iter().take_while(|line| !line.starts_with("curl"));
-    let said: String =
-        lines.map(|line| operator.ok(&line.replace("--required-backend application", ""))).collect();
+    let script = lines.collect::<Vec<_>>().join("\n").replace("--required-backend application", "");
+    let said = operator.ok(&format!("exec 2>&1; {script}"));
     assert_eq!(said.matches(r#"required_backends = ["application", "canary"]"#).count(), 1, "{said}");
 }
 

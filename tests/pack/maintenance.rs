@@ -34,11 +34,12 @@ fn init_and_take_steps(operator: &Operator<'_>) -> String {
 fn tables_and_checks_need_no_restart(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
     let pids = || hosts.iter().map(|host| host.show("vipd", "MainPID")).collect::<Vec<_>>();
     let before = pids();
-    let said = edit_and_apply(
+    edit_and_apply(
         operator,
         "s/\"rtb-0a\"/&, \"rtb-0b\", \"rtb-0c\"/; s/^timeout_ms.*/&\\ntcp = \"127.0.0.1:80\"/",
     );
-    assert!(said.contains("changed health.tcp") && said.contains("added route rtb-0c"), "{said}");
+    assert!(hosts[..3].iter().all(|host| host.ok(&["cat", "/etc/vipd/vipd.toml"]).contains("127.0.0.1:80")));
+    assert_eq!(vpc.json(&["routes"])[2]["target"], "eni-0a");
     edit_and_apply(operator, "s/, \"rtb-0c\"//");
     let routes = vpc.json(&["routes"]);
     let routed = routes.as_array().unwrap().iter().filter(|route| route["target"].is_string());
@@ -102,8 +103,8 @@ fn addresses_come_and_go(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
     wait_until_steady(&hosts[0], &ZONES[..3]);
     wait_for_response(vpc, "client", SECOND_VIP);
     wait_for_response(vpc, "internet", PUBLIC);
-    let said = edit_and_apply(operator, &format!("s|, \"{SECOND_VIP}/32\"||"));
-    assert!(said.contains(&format!("removed route rtb-0a {SECOND_VIP}")), "{said}");
+    edit_and_apply(operator, &format!("s|, \"{SECOND_VIP}/32\"||"));
+    assert!(!operator.ok("aws ec2 describe-route-tables --route-table-ids rtb-0a").contains(SECOND_VIP));
     assert!(hosts.iter().all(|host| !host.ok(&["ip", "address"]).contains(SECOND_VIP)));
 }
 
@@ -148,6 +149,7 @@ fn all_members_are_revoked(operator: &Operator<'_>, hosts: &[Booted]) {
     }
     let said = init_and_apply(operator, "");
     assert_eq!(said.matches("are not in force yet").count(), 3, "{said}");
+    assert!(said.rfind("are not in force yet") < said.rfind("install the revocation list"), "{said}");
     for host in &hosts[..3] {
         until("the list has spread", BOUND, || {
             let list = host.ok(&["cat", "/var/lib/vipd/revocation-history.pem"]);

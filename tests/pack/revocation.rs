@@ -52,7 +52,7 @@ fn two_copies_revoke_one_person_each(operator: &Operator<'_>, hosts: &[Booted]) 
     operator.ok("vipctl certs revoke operator alice --dir edge");
     init_and_apply(operator, "");
     let said = operator
-        .ok("vipctl certs revoke operator bob --dir other; vipctl init --dir other; sh other/apply.sh");
+        .ok("vipctl certs revoke operator bob --dir other; vipctl init --dir other; sh other/apply.sh 2>&1");
     assert!(said.contains("each have a revocation that the other lacks"), "{said}");
     let lists = hosts[1].ok(&["cat", "/etc/vipd/crl.pem"]);
     for name in ["alice", "bob"] {

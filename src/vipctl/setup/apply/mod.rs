@@ -149,7 +149,7 @@ impl ApplySite for DirectorySite<'_> {
         self.say(&format!("[{}] {step}", self.page.steps.len()));
         let result = match self.execute(step, &action).await {
             Ok(output) if output.is_ok() => {
-                self.keep_warnings(step, &output);
+                self.say_warnings(step, &output);
                 Ok(())
             }
             Ok(output) => {
@@ -217,14 +217,12 @@ impl DirectorySite<'_> {
         }
     }
 
-    /// A step that has succeeded shows only its warnings.
-    fn keep_warnings(&mut self, step: &ApplyStep, output: &CommandOutput) {
-        for line in output.stdout.lines().chain(output.stderr.lines()) {
-            let Some(warning) = line.strip_prefix("warning: ") else { continue };
-            let warning = step.changed_host().map_or_default(|name| format!("{name}: ")) + warning;
-            if !self.page.warnings.contains(&warning) {
-                self.page.warnings.push(warning);
-            }
+    /// A step that has succeeded shows only its warnings. They stand below it, because a later step can outdate them.
+    fn say_warnings(&self, step: &ApplyStep, output: &CommandOutput) {
+        let host = step.changed_host().map_or_default(|name| format!("{name}: "));
+        let lines = output.stdout.lines().chain(output.stderr.lines());
+        for warning in lines.filter_map(|line| line.strip_prefix("warning: ")) {
+            self.say(&format!("warning: {host}{warning}"));
         }
     }
 }

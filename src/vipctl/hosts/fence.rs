@@ -55,43 +55,56 @@ pub async fn wait_until_idle(
         let Some((host, busy)) = hosts.iter().zip(&found).find(|(_, description)| description.is_busy) else {
             return Ok(found);
         };
-        let error = ShellError::Busy(format!("{} ({})", busy.step, busy.latest_run.name));
-        let kill = host.line(&["kill", "--", &format!("-{}", busy.process_group)].map(str::to_owned));
+        let error = busy_error(host, busy);
         if Instant::now() >= deadline {
-            let next = format!("wait for that command, or end it with {kill}. Then run this one again");
-            return Err(host.error(CliErrorKind::Refused, &error, next));
+            return Err(error);
         }
         if let Some(on_wait) = on_wait.take() {
-            on_wait(&format!("waiting for {}, where {error}. To end that command: {kill}", host.name));
+            on_wait(&format!("waiting for {error}"));
         }
         sleep(BUSY_POLL_INTERVAL).await;
     }
+}
+
+pub(crate) fn busy_error(host: &Host, busy: &HostDescription) -> CliError {
+    let error = ShellError::Busy(format!("{} ({})", busy.step, busy.latest_run.name));
+    let Some(group) = busy.process_group else {
+        return host.error(CliErrorKind::Refused, &error, error.advice(&host.address));
+    };
+    let kill = host.line(&["kill".to_owned(), "--".to_owned(), format!("-{group}")]);
+    let next =
+        format!("wait for that command, and run this one again. If it will never end by itself: {kill}");
+    host.error(CliErrorKind::Refused, error, next)
 }
 
 /// Lets a `rollout haproxy` that is under way end first. A run that took it over would cancel its way back, and only another
 /// `rollout haproxy` can deal with its files. `say` learns of a wait, and of files that stay unfinished.
 pub async fn yield_to_haproxy_rollout(hosts: &[Rc<Host>], mut say: impl FnMut(&str)) -> Result<(), CliError> {
     let deadline = Instant::now() + FILES_WAIT;
-    let mut has_waited = false;
-    loop {
-        let found = describe_all(hosts).await?;
-        let Some((host, open)) = hosts.iter().zip(&found).find(|(_, found)| found.has_unfinished_files)
-        else {
-            return Ok(());
-        };
-        let is_under_way = open.is_logged_in && open.latest_run.name.starts_with(HAPROXY_ROLLOUT);
-        if !is_under_way || Instant::now() >= deadline {
-            say(&format!(
-                "warning: {} has the files of an unfinished rollout. Run that rollout again, or {HAPROXY_ROLLOUT} --undo",
-                host.name
-            ));
-            return Ok(());
-        }
-        if !std::mem::replace(&mut has_waited, true) {
-            say(&format!("waiting for the end of {}", open.latest_run.name));
+    let mut found = describe_all(hosts).await?;
+    if let Some(rollout) = haproxy_rollout_under_way(&found) {
+        say(&format!("waiting up to {} s for the end of {rollout}", FILES_WAIT.as_secs()));
+    }
+    while let Some(rollout) = haproxy_rollout_under_way(&found) {
+        if Instant::now() >= deadline {
+            say(&format!("warning: this run takes over from {rollout}, which will not go back"));
+            break;
         }
         sleep(BUSY_POLL_INTERVAL).await;
+        found = describe_all(hosts).await?;
     }
+    if let Some((host, _)) = hosts.iter().zip(&found).find(|(_, found)| found.has_unfinished_files) {
+        say(&format!(
+            "warning: {} has the files of an unfinished rollout. Run that rollout again, or {HAPROXY_ROLLOUT} --undo",
+            host.name
+        ));
+    }
+    Ok(())
+}
+
+fn haproxy_rollout_under_way(found: &[HostDescription]) -> Option<&str> {
+    let logged_in = found.iter().filter(|host| host.is_logged_in);
+    logged_in.map(|host| host.latest_run.name.as_str()).find(|name| name.starts_with(HAPROXY_ROLLOUT))
 }
 
 /// Begins a run of `command` on `hosts`, which [`wait_until_idle`] has described as `found`. Returns their descriptions from then,

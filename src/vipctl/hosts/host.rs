@@ -57,9 +57,9 @@ pub struct HostDescription {
     pub latest_run: RunIdentity,
     /// A change of that run has not ended yet.
     pub is_busy: bool,
-    /// Its last change, and the process group in which that runs. Both are empty after a reboot.
+    /// Its last change, and the process group in which that runs. A reboot forgets both.
     pub step: String,
-    pub process_group: String,
+    pub process_group: Option<u32>,
     /// The login of that change has not ended.
     pub is_logged_in: bool,
     /// `rollout haproxy` has installed files, and has neither kept them nor taken them back.
@@ -175,7 +175,8 @@ impl Host {
             latest_run: RunIdentity { id: text("run").parse().unwrap_or_default(), name: text("run_name") },
             is_busy: output.value("busy").is_some(),
             step: text("step"),
-            process_group: text("group"),
+            // `kill -- -1` would signal every process.
+            process_group: text("group").parse().ok().filter(|group| *group > 1),
             is_logged_in: output.value("logged_in").is_some(),
             has_unfinished_files: output.value("unfinished").is_some(),
             boot_id: text("boot"),

@@ -54,24 +54,35 @@ receive() {
     echo "$mark received"
 }
 
+# run_aloud COMMAND...: passes the errors of COMMAND on as they come. If the connection is lost, the second cat reads the rest,
+# so that no SIGPIPE terminates COMMAND.
+run_aloud() {
+    rm -f "$session/pipe" && mkfifo "$session/pipe" || return
+    { cat || cat >/dev/null; } <"$session/pipe" >&2 &
+    relay=$!
+    ("$@") 2>"$session/pipe"
+    ended=$?
+    # The last errors have to leave before the exit code. But a daemon that COMMAND has started can keep the pipe open for good.
+    for _ in 1 2 3 4 5 6 7 8 9 10; do
+        ! kill -0 $relay 2>/dev/null || sleep 0.1
+    done
+    return $ended
+}
+
 # respond INPUT ERRORS COMMAND...: runs COMMAND, and sends its output and its exit code. The output goes to files first, so that
 # a lost connection does not interrupt the command.
 respond() {
     input=$1 errors=$2
     shift 2
     rm -f "$session/output" "$session/errors" "$session/refusal"
-    : >"$session/errors"
     start_pulse
     if [ "$errors" = aloud ]; then
-        tail -c +1 -s 0.1 --pid="$pulse" -f "$session/errors" >&2 </dev/null &
+        run_aloud "$@" <"$input" >"$session/output"
+    else
+        ("$@") <"$input" >"$session/output" 2>"$session/errors"
     fi
-    ("$@") <"$input" >"$session/output" 2>>"$session/errors"
     code=$?
     stop_pulse
-    if [ "$errors" = aloud ]; then
-        wait
-        rm "$session/errors"
-    fi
     for part in output errors refusal; do
         printf '\n%s %s\n' "$mark" $part
         [ ! -s "$session/$part" ] || cat "$session/$part"
@@ -112,7 +123,7 @@ change() {
     fi
     # Another run may have to name this step, and to see whether this login lasts.
     read -r _ _ _ _ group _ </proc/$$/stat
-    printf '%s %s %s\n' $$ "$group" "$3" >"$state/step"
+    printf '%s %s %s\n' $$ "$group" "$(printf %s "$3" | tr '\n' ' ')" >"$state/step"
     [ -z "$3" ] || logger -t vipctl -- "$2: $3" 2>/dev/null
     shift 3
     # A daemon that COMMAND starts must not inherit the lock. This shell keeps it, so it must not exec COMMAND either.

@@ -365,12 +365,26 @@ async fn an_interruption_on_the_last_host_is_taken_back_within_an_hour() {
 #[tokio::test]
 async fn a_run_that_is_taken_over_does_not_go_back() {
     let site = Site::new().await;
-    let later = format!("{} rollout run deploy --skip az-b --skip az-c", env!("CARGO_BIN_EXE_vipctl"));
+    let later = format!("{} rollout haproxy new.cfg --skip az-b --skip az-c", env!("CARGO_BIN_EXE_vipctl"));
     let earlier =
         site.roll(&["haproxy", "new.cfg", "--try", &format!("{later} && touch passed; false")]).await;
-    earlier.assert_fails(1, "a later run has taken over: vipctl rollout run by ");
-    assert_eq!(earlier.steps(&["install", "deploy", "restore"]), "az-a install, az-a deploy");
+    earlier.assert_fails(1, "a later run has taken over: vipctl rollout haproxy by ");
+    assert_eq!(earlier.steps(&["install", "restore"]), "az-a install, az-a install");
     assert!(site.0.0.path().join("passed").exists());
+}
+
+#[tokio::test]
+async fn a_command_lets_a_rollout_of_files_go_back_first() {
+    let site = Site::new().await;
+    let vipctl = env!("CARGO_BIN_EXE_vipctl");
+    let later = format!("{vipctl} rollout run deploy --skip az-b --skip az-c >said 2>&1; echo $? >code");
+    let request = format!(
+        "({later}) >/dev/null 2>&1 & until grep -qs -e waiting -e 1/1 said; do sleep 0.1; done; false"
+    );
+    let earlier = site.roll(&["haproxy", "new.cfg", "--try", &request]).await;
+    earlier.assert_fails(1, "the command of --try has failed");
+    assert_eq!(earlier.states()[0], "restored");
+    assert_eq!(site.0.shell("until [ -s code ]; do sleep 0.1; done; cat code"), "0\n");
 }
 
 #[tokio::test]

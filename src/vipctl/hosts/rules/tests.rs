@@ -1,5 +1,5 @@
 use super::*;
-use crate::status::{RouteStatus, VipStatus};
+use crate::status::{DeclaredPart, DeclaredParts, ReloadVerdict, RouteStatus, VipStatus};
 
 fn name(index: usize) -> Name {
     format!("m{index}").parse().unwrap()
@@ -88,6 +88,12 @@ fn an_owner_can_serve_while_it_is_out_of_service() {
         assert_eq!(status.is_serving_owner(&name(0)), serves, "{letters}");
         assert!(!status.is_serving_owner(&name(1)));
     }
+    let (mut broken, mut lacking) = (cluster("oss"), cluster("oss"));
+    broken.members[0].rejections = Some(ReloadVerdict { broken_by_reload: "shop".to_owned() });
+    let part =
+        DeclaredPart { kind: "backend".into(), name: "shop".into(), state: "down".into(), expected: true };
+    lacking.members[0].declared = Some(DeclaredParts { parts: vec![part] });
+    assert!(!broken.is_serving_owner(&name(0)) && !lacking.is_serving_owner(&name(0)));
 }
 
 #[test]

@@ -175,39 +175,45 @@ async fn a_full_run_directory_is_named() {
 }
 
 #[tokio::test]
-async fn a_waiting_run_names_the_command_and_how_to_end_it() {
-    let local = LocalHost::new();
-    let (first, second) = (local.in_run("vipctl apply").await, [local.host()]);
-    let script = "cd $0; touch begun; until [ -e told ]; do sleep 0.01; done";
-    let command = HostCommand::change("install az-a", ["sh", "-c", script, &local.path("")]);
-    let wait = async {
-        local.wait_for_file("begun").await;
-        fence::wait_until_idle(&second, |line| std::fs::write(local.path("told"), line).unwrap()).await
-    };
-    tokio::try_join!(first.run(&command, QUERY_LIMIT), wait).unwrap();
-    let told = std::fs::read_to_string(local.path("told")).unwrap();
-    let kill = format!("sudo kill -- -{}", rustix::process::getpgrp().as_raw_nonzero());
-    assert!(told.contains("install az-a (vipctl apply by") && told.ends_with(&kill), "{told}");
+async fn errors_that_are_printed_aloud_arrive_before_the_exit_code() {
+    for shell in ["sh", "bash"] {
+        let host = LocalHost::new();
+        let (errors, root) = (host.path("errors"), host.path(""));
+        let ssh = format!("f() {{ VIPCTL_ROOT={root} {shell} 2>{errors}; }}; f");
+        let mut session = SshConnector::new(ssh).log_in("10.0.1.10").await.unwrap();
+        let command = HostCommand::query(["sh", "-c", "echo one >&2; echo two >/dev/stderr; exit 7"]);
+        assert_eq!(session.run(&command.aloud(), None).await.unwrap().code, 7);
+        assert_eq!(std::fs::read_to_string(errors).unwrap(), "one\ntwo\n");
+    }
 }
 
 #[tokio::test]
-async fn another_run_waits_only_for_a_rollout_of_files_that_is_under_way() {
+async fn a_refusal_names_the_other_command_and_how_to_end_it() {
     let local = LocalHost::new();
-    let unfinished = local.path("var/lib/vipctl/haproxy-unfinished.json");
-    let _rollout = local.in_run(fence::HAPROXY_ROLLOUT).await;
-    let (hosts, mut said) = ([local.host()], Vec::new());
-    std::fs::write(&unfinished, "").unwrap();
-    let finish = |line: &str| {
-        said.push(line.to_owned());
-        std::fs::remove_file(&unfinished).unwrap();
-    };
-    fence::yield_to_haproxy_rollout(&hosts, finish).await.unwrap();
+    let host = local.in_run("vipctl apply").await;
+    host.run(&HostCommand::change("install\naz-a", ["true"]), QUERY_LIMIT).await.unwrap();
+    let mut found = host.describe().await.unwrap();
+    let own_group = u32::try_from(rustix::process::getpgrp().as_raw_pid()).ok();
+    assert_eq!(found.process_group, own_group.filter(|group| *group > 1));
+    found.process_group = Some(77);
+    let error = fence::busy_error(&host, &found);
+    assert!(error.cause.contains("install az-a (vipctl apply by"), "{error}");
+    assert!(error.next.ends_with("10.0.1.10 sudo kill -- -77"), "{}", error.next);
+}
 
-    std::fs::write(&unfinished, "").unwrap();
-    let _later = local.in_run("vipctl rollout run").await;
-    fence::yield_to_haproxy_rollout(&hosts, |line| said.push(line.to_owned())).await.unwrap();
+#[tokio::test]
+async fn another_run_waits_until_a_rollout_of_files_has_logged_out() {
+    let local = LocalHost::new();
+    let mut rollout = Some(local.in_run(fence::HAPROXY_ROLLOUT).await);
+    std::fs::write(local.path("var/lib/vipctl/haproxy-unfinished.json"), "").unwrap();
+    let mut said = Vec::new();
+    let interrupt = |line: &str| {
+        said.push(line.to_owned());
+        rollout = None;
+    };
+    fence::yield_to_haproxy_rollout(&[local.host()], interrupt).await.unwrap();
     let [waited, warned] = &said[..] else { panic!("{said:?}") };
-    assert!(waited.starts_with("waiting for the end of vipctl rollout haproxy by"), "{waited}");
+    assert!(waited.contains("for the end of vipctl rollout haproxy by"), "{waited}");
     assert!(warned.ends_with("vipctl rollout haproxy --undo"), "{warned}");
 }
 

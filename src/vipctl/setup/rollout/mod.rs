@@ -165,7 +165,7 @@ pub(crate) async fn execute<A: RolloutAction>(
     cluster: &mut RolloutCluster,
 ) -> Result<(), CliError> {
     let refused = |error| CliError { kind: CliErrorKind::Refused, ..error };
-    if !A::COMMAND.starts_with(fence::HAPROXY_ROLLOUT) {
+    if !A::COMMAND.starts_with(fence::HAPROXY_ROLLOUT) && !cluster.page.is_dry_run() {
         fence::yield_to_haproxy_rollout(&cluster.hosts, |line| cluster.page.heading(line)).await?;
     }
     cluster.wait_until_idle().await?;

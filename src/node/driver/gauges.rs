@@ -452,7 +452,7 @@ mod tests {
         metrics.set_conntrack_allowances(&[allowance]);
         let gauges: Vec<Gauge> = GAUGE_DEFINITIONS.iter().map(with_one_sample).collect();
         let text = metrics.render(&gauges).expect("text");
-        let families = gauges.len() + include_str!("../metrics.rs").matches("\"vipd_").count();
+        let families = gauges.len() + include_str!("../metrics.rs").matches("\"vipd").count();
         assert_eq!(text.matches("# HELP ").count(), families, "a family has no series");
         let rows = text.split("# HELP ").skip(1).map(|family| reference_row(family).expect("a family"));
         let listed = table(["metric", "type", "labels", "meaning"], rows);

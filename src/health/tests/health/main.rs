@@ -226,7 +226,7 @@ async fn fault_79_the_http_check_alone_notices_a_death_at_once() {
         let mut haproxy = Haproxy::start_with(&[], option);
         let by_http = config(None, Some(haproxy.url("/healthz")));
         // Only the held connection can tell: the next probe is ten minutes away.
-        let mut shown = spawn(&HealthConfig { interval: NEVER, ..by_http.clone() });
+        let mut shown = spawn(&HealthConfig { interval: NEVER, fall: 10, ..by_http.clone() });
         healthy(&mut shown).await;
         // With `fall` in the file each look counts: two more follow the first, a timeout apart.
         let patience = Duration::from_millis(500);
@@ -240,7 +240,8 @@ async fn fault_79_the_http_check_alone_notices_a_death_at_once() {
         let took = killed.elapsed();
         eprintln!("kill -9 to unhealthy: {} ms: {why}", took.as_millis());
         assert!(why.starts_with("http check") && why.contains("connecting failed"), "{why}");
-        assert!(took < patience, "{took:?}");
+        // The first look can still reach the dying process, and only the second is then refused. Ten would take longer.
+        assert!(took < patience * 5, "{took:?}");
         unhealthy(&mut patient).await;
         assert!(killed.elapsed() >= patience * 2, "{:?}", killed.elapsed());
     }

@@ -180,7 +180,7 @@ pub(super) struct RawAwsConfig {
     /// - Type: boolean
     /// - Default: `false`
     pub create_missing: TomlBool,
-    /// What vipd does if the check is on. `"verify"`: the member may not own the VIP. `"fix"`: vipd switches the check
+    /// The reaction to a check that is on. `"verify"`: the member may not own the VIP. `"fix"`: vipd switches the check
     /// off. `"ignore"`: nothing.
     /// - Type: `"verify"`, `"fix"`, `"ignore"`
     /// - Default: `"verify"`
@@ -294,7 +294,7 @@ pub(super) struct RawCheckConfig {
     /// - Type: 1 to 100
     /// - Default: `2`
     pub rise: TomlInteger,
-    /// Who may report the results, besides root.
+    /// This user may report the results, and so may root.
     /// - Type: a name or number
     /// - Default: `"vipd-check"`
     pub user: TomlString,
@@ -406,7 +406,7 @@ pub(super) struct RawMetricsConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct RawLogConfig {
-    /// What vipd logs, such as `"info,vipd=debug"`. `VIPD_LOG` overrides it. Only `"off"` may hide vipd's errors.
+    /// The filter for the log, such as `"info,vipd=debug"`. `VIPD_LOG` overrides it. Only `"off"` may hide vipd's errors.
     /// `openraft` and `sled` need levels of their own. For JSON, start `vipd --log-format json`.
     /// - Type: an [env-filter](https://docs.rs/tracing-subscriber/0.3.10/tracing_subscriber/struct.EnvFilter.html)
     /// - Default: `"info"`

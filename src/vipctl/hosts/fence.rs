@@ -16,7 +16,7 @@ use crate::shell::{HostCommand, ShellError};
 /// How long a run waits for the command of another one.
 const BUSY_WAIT: Duration = Duration::from_mins(1);
 
-/// How long a run waits for the end of a `rollout haproxy`. The limit is for one whose operator's machine has gone to sleep.
+/// How long a run waits for the end of a `rollout haproxy`. Its operator's machine may have gone to sleep.
 const FILES_WAIT: Duration = Duration::from_mins(3);
 
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
